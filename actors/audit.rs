@@ -13,34 +13,34 @@ use axum::response::Response;
 use bytes::Bytes;
 use millpond::access::{AUDIT_TENANT, redact};
 use millpond::limits;
-use millpond::protocol::{BodyKind, Encoding, Preset, ProtocolError};
+use millpond::protocol::{BodyKind, ContentEncoding, DecodeOptions, ProtocolError};
 use serde_json::json;
 
 use crate::env::Env;
-use crate::ingest::{Content, Gate, Retries, Verdict};
-use crate::supervision::{Actor, ActorError, Address, Own};
+use crate::ingest::{SubmissionContent, IngestAdmission, RetryDetection, IngestStatus};
+use crate::supervision::{Actor, ActorError, Address, SelfRef};
 
 /// A response extension that describes what the request did, or why it did nothing.
 #[derive(Clone, Debug)]
-pub struct Did(pub Arc<str>);
+pub struct AuditAction(pub Arc<str>);
 
 /// The caller and the target of an audited request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Asked {
+pub struct AuditRequest {
     who: String,
     from: Option<IpAddr>,
     method: String,
     path: String,
 }
 
-impl Asked {
+impl AuditRequest {
     /// Describes a connection to an ingest protocol's port.
-    pub fn to_send(protocol: &str, from: IpAddr) -> Self {
+    pub fn connection(protocol: &str, from: IpAddr) -> Self {
         Self { who: String::new(), from: Some(from), method: "CONNECT".to_owned(), path: protocol.to_owned() }
     }
 
     /// Describes an HTTP request. The caller must remove anything that could be a credential from `method` and `path`.
-    pub fn of(method: &str, path: &str, from: Option<IpAddr>, who: &str) -> Self {
+    pub fn http(method: &str, path: &str, from: Option<IpAddr>, who: &str) -> Self {
         let path = path.chars().take(limits::AUDIT_PATH_MAX).collect();
         Self { who: redact(who), from, method: method.to_owned(), path }
     }
@@ -48,17 +48,17 @@ impl Asked {
 
 /// An audited request and its result.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Outcome {
-    asked: Asked,
+pub struct AuditEvent {
+    request: AuditRequest,
     status: u16,
     /// What the request did, or why it did nothing.
-    said: String,
+    detail: String,
 }
 
 #[derive(Debug)]
 pub enum AuditMessage {
     /// An event and its timestamp.
-    Happened(i64, Outcome),
+    Event(i64, AuditEvent),
     /// Sends the pending events.
     Tick,
     /// A batch was submitted. `false` means that it must be retried.
@@ -68,98 +68,98 @@ pub enum AuditMessage {
 /// A handle to the audit actor. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Audit {
-    keeper: Address<AuditMessage>,
+    writer: Address<AuditMessage>,
     env: Env,
     waiting: Arc<AtomicUsize>,
 }
 
 impl Audit {
-    pub fn new(keeper: Address<AuditMessage>, env: Env) -> Self {
-        Self { keeper, env, waiting: Arc::default() }
+    pub fn new(writer: Address<AuditMessage>, env: Env) -> Self {
+        Self { writer, env, waiting: Arc::default() }
     }
 
-    pub fn keeper(&self) -> &Address<AuditMessage> {
-        &self.keeper
+    pub fn writer(&self) -> &Address<AuditMessage> {
+        &self.writer
     }
 
     /// Records a refused request and the reason.
-    pub fn refused(&self, asked: Asked, status: u16, why: &str) {
-        self.tell(Outcome { asked, status, said: redact(why) });
+    pub fn refused(&self, request: AuditRequest, status: u16, why: &str) {
+        self.record(AuditEvent { request, status, detail: redact(why) });
     }
 
     /// Records an audited request and its response.
-    pub fn answered(&self, asked: Asked, response: &Response) {
-        let said = response.extensions().get::<Did>().map_or_else(String::new, |did| redact(&did.0));
-        self.tell(Outcome { asked, status: response.status().as_u16(), said });
+    pub fn completed(&self, request: AuditRequest, response: &Response) {
+        let detail = response.extensions().get::<AuditAction>().map_or_else(String::new, |did| redact(&did.0));
+        self.record(AuditEvent { request, status: response.status().as_u16(), detail });
     }
 
-    fn tell(&self, outcome: Outcome) {
+    fn record(&self, outcome: AuditEvent) {
         if self.waiting.fetch_add(1, Ordering::Relaxed) >= limits::AUDIT_WAITING_MAX {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
             return;
         }
         // If the actor is restarting, this event is lost along with the other unsent ones.
-        let _ = self.keeper.cast(AuditMessage::Happened(self.env.clock.now(), outcome));
+        let _ = self.writer.cast(AuditMessage::Event(self.env.clock.now(), outcome));
     }
 }
 
 /// The actor that writes audit records.
 #[derive(Debug)]
-pub struct Keeper;
+pub struct AuditWriter;
 
 #[derive(Clone, Debug)]
-pub struct KeeperArguments {
+pub struct AuditWriterArguments {
     pub audit: Audit,
-    pub gate: Gate,
+    pub admission: IngestAdmission,
     /// The node's name.
     pub node: String,
 }
 
 #[derive(Debug)]
-pub struct KeeperState {
-    arguments: KeeperArguments,
+pub struct AuditWriterState {
+    arguments: AuditWriterArguments,
     /// Unsent events, each with the timestamp of its first occurrence and a count.
-    told: BTreeMap<Outcome, (i64, u64)>,
+    pending: BTreeMap<AuditEvent, (i64, u64)>,
     /// The batch being sent, with its idempotency key.
     sending: Option<(String, Bytes)>,
-    under_way: bool,
+    in_flight: bool,
     number: u64,
 }
 
-impl Actor for Keeper {
+impl Actor for AuditWriter {
     type Message = AuditMessage;
-    type Arguments = KeeperArguments;
-    type State = KeeperState;
+    type Arguments = AuditWriterArguments;
+    type State = AuditWriterState;
 
     async fn pre_start(
         &self,
-        myself: &Own<AuditMessage>,
-        arguments: KeeperArguments,
-    ) -> Result<KeeperState, ActorError> {
+        myself: &SelfRef<AuditMessage>,
+        arguments: AuditWriterArguments,
+    ) -> Result<AuditWriterState, ActorError> {
         arguments.audit.waiting.store(0, Ordering::Relaxed);
         drop(myself.cast_every(limits::AUDIT_EVERY, || AuditMessage::Tick));
-        Ok(KeeperState { arguments, told: BTreeMap::new(), sending: None, under_way: false, number: 0 })
+        Ok(AuditWriterState { arguments, pending: BTreeMap::new(), sending: None, in_flight: false, number: 0 })
     }
 
     async fn handle(
         &self,
-        myself: &Own<AuditMessage>,
+        myself: &SelfRef<AuditMessage>,
         message: AuditMessage,
-        state: &mut KeeperState,
+        state: &mut AuditWriterState,
     ) -> Result<(), ActorError> {
         match message {
-            AuditMessage::Happened(at, outcome) => {
+            AuditMessage::Event(at, outcome) => {
                 state.arguments.audit.waiting.fetch_sub(1, Ordering::Relaxed);
                 // Identical events are counted instead of being recorded separately.
-                let first = state.told.entry(outcome).or_insert((at, 0));
+                let first = state.pending.entry(outcome).or_insert((at, 0));
                 first.1 += 1;
-                if state.told.len() > limits::AUDIT_WAITING_MAX {
-                    state.told.pop_first();
+                if state.pending.len() > limits::AUDIT_WAITING_MAX {
+                    state.pending.pop_first();
                 }
             }
             AuditMessage::Tick => state.send(myself),
             AuditMessage::Sent(stored) => {
-                state.under_way = false;
+                state.in_flight = false;
                 if stored {
                     state.sending = None;
                 }
@@ -169,37 +169,37 @@ impl Actor for Keeper {
     }
 }
 
-impl KeeperState {
-    fn send(&mut self, myself: &Own<AuditMessage>) {
-        if self.under_way {
+impl AuditWriterState {
+    fn send(&mut self, myself: &SelfRef<AuditMessage>) {
+        if self.in_flight {
             return;
         }
-        if self.sending.is_none() && !self.told.is_empty() {
-            let lines = std::mem::take(&mut self.told).into_iter();
+        if self.sending.is_none() && !self.pending.is_empty() {
+            let lines = std::mem::take(&mut self.pending).into_iter();
             let body: String = lines.map(|(outcome, first)| self.line(&outcome, first)).collect();
             self.number += 1;
             let key = format!("audit-{}-{}-{}", self.arguments.node, self.arguments.audit.env.boot, self.number);
             self.sending = Some((key, body.into()));
         }
         let Some((key, body)) = self.sending.clone() else { return };
-        let Ok(charge) = self.arguments.gate.admit(body.len()) else { return };
-        self.under_way = true;
-        let (gate, myself) = (self.arguments.gate.clone(), myself.clone());
+        let Ok(charge) = self.arguments.admission.admit(body.len()) else { return };
+        self.in_flight = true;
+        let (admission, myself) = (self.arguments.admission.clone(), myself.clone());
         tokio::spawn(async move {
-            let content = Content::Sent {
+            let content = SubmissionContent::Client {
                 tenant: AUDIT_TENANT.into(),
                 kind: BodyKind::Json,
-                encoding: Encoding::Identity,
-                retries: Retries::by_key(key),
+                encoding: ContentEncoding::Identity,
+                retries: RetryDetection::by_key(key),
                 partial: true,
-                preset: Preset::default(),
+                preset: DecodeOptions::default(),
             };
-            let landing = gate.submit(content, body, charge).await;
+            let result = admission.submit(content, body, charge).await;
             let again = matches!(
-                landing.verdict,
-                Verdict::Unavailable(_)
-                    | Verdict::TimedOut
-                    | Verdict::Malformed(ProtocolError::TooFast { .. } | ProtocolError::NoRoom)
+                result.status,
+                IngestStatus::Unavailable(_)
+                    | IngestStatus::TimedOut
+                    | IngestStatus::Malformed(ProtocolError::RateLimited { .. } | ProtocolError::OutOfMemory)
             );
             // The send fails only if this incarnation of the actor has stopped.
             let _ = myself.cast(AuditMessage::Sent(!again));
@@ -207,16 +207,16 @@ impl KeeperState {
     }
 
     /// Formats an event as a JSON line.
-    fn line(&self, Outcome { asked, status, said }: &Outcome, (at, times): (i64, u64)) -> String {
-        let Asked { who, from, method, path } = asked;
+    fn line(&self, AuditEvent { request, status, detail }: &AuditEvent, (at, times): (i64, u64)) -> String {
+        let AuditRequest { who, from, method, path } = request;
         let from = from.map_or_else(|| "unknown".to_owned(), |from| from.to_string());
         let known = if who.is_empty() { "somebody" } else { who };
         let refused = *status >= 400;
         let outcome = if refused { "was refused" } else { "was done" };
-        let said = if said.is_empty() { String::new() } else { format!(": {said}") };
+        let detail = if detail.is_empty() { String::new() } else { format!(": {detail}") };
         let record = json!({
             "ts": at.to_string(),
-            "msg": format!("{known} from {from}: {method} {path} {outcome}{said}"),
+            "msg": format!("{known} from {from}: {method} {path} {outcome}{detail}"),
             "level": if refused { "warn" } else { "info" },
             "labels": { "service_name": "millpond-audit", "node": self.arguments.node },
             "who": who,

@@ -6,15 +6,15 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::id::{Boot, Level, NodeId, ShardId};
+use millpond::id::{BootId, ClusterVersion, NodeId, ShardId};
 use millpond::link::{Fault, FaultCode, Method};
 use tokio::sync::watch;
 
-use crate::links::{Answer, Inbound, PeerState};
+use crate::links::{RpcResponder, Inbound, PeerState};
 use crate::messages::ReplicaMessage;
-use crate::metadata::{self, Greeted, Greeting, MetadataMessage};
+use crate::metadata::{self, DecodedHello, Handshake, MetadataMessage};
 use crate::shards;
-use crate::site::Site;
+use crate::context::NodeContext;
 use crate::supervision::Address;
 
 /// A request from a peer.
@@ -23,7 +23,7 @@ pub struct PeerCall {
     pub from: NodeId,
     pub body: Bytes,
     /// Sends the response. Dropping it tells the peer that there is none.
-    pub answer: Answer,
+    pub answer: RpcResponder,
 }
 
 /// Serves one peer method. It runs on the link's actor, so it must not block.
@@ -68,84 +68,84 @@ impl PeerMethods {
 }
 
 /// Handles everything that arrives on this node's links.
-pub struct Reception {
-    site: Site,
+pub struct PeerHandler {
+    context: NodeContext,
     metadata: Address<MetadataMessage>,
-    greeting: watch::Receiver<Arc<Greeting>>,
+    greeting: watch::Receiver<Arc<Handshake>>,
     methods: PeerMethods,
 }
 
-impl Reception {
+impl PeerHandler {
     pub fn new(
-        site: Site,
+        context: NodeContext,
         metadata: Address<MetadataMessage>,
-        greeting: watch::Receiver<Arc<Greeting>>,
+        greeting: watch::Receiver<Arc<Handshake>>,
         methods: PeerMethods,
     ) -> Self {
-        Self { site, metadata, greeting, methods }
+        Self { context, metadata, greeting, methods }
     }
 }
 
-impl Inbound for Reception {
+impl Inbound for PeerHandler {
     fn raft(&self, from: NodeId, batch: Vec<(ShardId, Bytes)>) {
         for (shard, message) in batch {
-            if let Some(replica) = self.site.board.shards().replica(shard) {
+            if let Some(replica) = self.context.state.shards().replica(shard) {
                 // If the replica is not running, the message is lost, which Raft tolerates.
                 let _ = replica.cast(ReplicaMessage::Receive { from, message });
             }
         }
     }
 
-    fn call(&self, from: NodeId, method: Method, body: Bytes, answer: Answer) {
+    fn call(&self, from: NodeId, method: Method, body: Bytes, answer: RpcResponder) {
         self.methods.dispatch(method, PeerCall { from, body, answer });
     }
 
-    fn hello(&self, from_claimed: NodeId, hello: Bytes) -> Result<(), String> {
-        let (state, greeting) = (&self.site.board, self.greeting.borrow().clone());
-        let Greeted { hello, announced, build, usage } =
-            greeting.read(from_claimed, &hello, state.cluster().version())?;
+    fn validate_hello(&self, from_claimed: NodeId, hello: Bytes) -> Result<(), String> {
+        let (state, greeting) = (&self.context.state, self.greeting.borrow().clone());
+        let DecodedHello { hello, announced, build, usage } =
+            greeting.decode_hello(from_claimed, &hello, state.cluster().version())?;
         state.record_announcement(from_claimed, &announced);
-        state.peers().set_supported_version(from_claimed, Level(build.protocol.newest));
+        state.peers().set_supported_version(from_claimed, ClusterVersion(build.protocol.newest));
         state.tenants().merge_usage((from_claimed, hello.boot), &usage);
         state.peers().set_empty_data_dir(from_claimed, hello.claim.is_none().then_some(hello.store));
-        let accepted = greeting.judge(&hello);
+        let accepted = greeting.validate(&hello);
         // If the metadata actor is restarting, it receives the next handshake a second later.
-        let _ = self.metadata.cast(MetadataMessage::Greeted(hello));
+        let _ = self.metadata.cast(MetadataMessage::PeerHello(hello));
         accepted
     }
 
-    fn our_hello(&self) -> Bytes {
-        let state = &self.site.board;
-        let mut announcement = state.announcement(self.site.env.clock.now());
-        announcement.http = metadata::http(&self.site);
+    fn local_hello(&self) -> Bytes {
+        let state = &self.context.state;
+        let mut announcement = state.announcement(self.context.env.clock.now());
+        announcement.http = metadata::http_address(&self.context);
         // A node with a full disk cannot seal. It announces no pressure, so that its peers continue without it.
         if state.disk().check_space().is_ok() {
-            let limits = shards::budget(&self.site);
+            let limits = shards::head_limits(&self.context);
             announcement.pressure = limits.pressure(state.shards().heads(&limits));
         }
-        let usage = state.tenants().usage(self.site.env.boot);
-        self.greeting.borrow().ours(&announcement, &usage, state.cluster().version())
+        let usage = state.tenants().usage(self.context.env.boot);
+        self.greeting.borrow().encode_hello(&announcement, &usage, state.cluster().version())
     }
 
-    fn news(&self) -> watch::Receiver<u64> {
-        self.site.board.shards().leadership_changes()
+    fn subscribe_hello_changes(&self) -> watch::Receiver<u64> {
+        self.context.state.shards().leadership_changes()
     }
 
-    fn changed(&self, peer: NodeId, state: PeerState) {
+    fn peer_state_changed(&self, peer: NodeId, state: PeerState) {
         if state != PeerState::Connected {
-            self.site.board.peer_disconnected(peer);
-            let _ = self.metadata.cast(MetadataMessage::Parted(peer));
+            self.context.state.peer_disconnected(peer);
+            let _ = self.metadata.cast(MetadataMessage::PeerDisconnected(peer));
         }
     }
 
-    fn doubted(&self, peer: NodeId) {
-        let shards = self.site.board.shards();
+    fn peer_doubted(&self, peer: NodeId) {
+        let shards = self.context.state.shards();
         for replica in shards.groups().filter_map(|shard| shards.replica(shard)) {
             // A replica that is not running has no leader to suspect.
-            let _ = replica.cast(ReplicaMessage::Doubted(peer));
+            let _ = replica.cast(ReplicaMessage::PeerSuspected(peer));
         }
     }
 
     // The peer's next handshake carries its complete state, so there is nothing to reset.
-    fn restarted(&self, _: NodeId, _: Boot) {}
+    fn peer_restarted(&self, _: NodeId, _: BootId) {}
 }

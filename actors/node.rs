@@ -4,7 +4,7 @@
 //! last, so that no client is accepted before it can be served. If a vital actor exhausts its restart budget, the node exits with
 //! code 70.
 
-use millpond::cluster::{Ages, Identity};
+use millpond::cluster::{Generations, NodeIdentity};
 use millpond::limits;
 use millpond::storage::registry::Registry;
 use millpond::storage::wal::Wal;
@@ -14,16 +14,16 @@ use crate::audit::Audit;
 use crate::backup::Backups;
 use crate::issuers::Issuers;
 use crate::listeners::http::auth::Authenticator;
-use crate::listeners::http::server::listener::Listening;
+use crate::listeners::http::server::listener::ListenerSockets;
 use crate::listeners::http::server::service::HttpService;
 use crate::listeners::ingest_handler::IngestHandler;
-use crate::metadata::placer::leave_leadership;
-use crate::query::QueryGate;
+use crate::metadata::placer::transfer_all_leaderships;
+use crate::query::QueryAdmission;
 use crate::services::metadata::MetadataHandle;
 use crate::services::{self, Service, ServiceTable};
-use crate::site::Site;
-use crate::site::registry::SharedRegistry;
-use crate::supervision::{ActorError, Outcome, ROOT, Root, SupervisorActor, spawn_root};
+use crate::context::NodeContext;
+use crate::context::registry::SharedRegistry;
+use crate::supervision::{ActorError, RootExit, ROOT, Root, SupervisorActor, spawn_root};
 use crate::transport::Transport;
 
 /// The resources that boot opens and hands to the services.
@@ -31,92 +31,92 @@ pub struct NodeResources {
     /// The WAL, recovered and synced.
     pub wal: Wal,
     pub registry: Registry,
-    pub identity: Identity,
-    pub ages: Ages,
+    pub identity: NodeIdentity,
+    pub generations: Generations,
     /// The connections to other nodes. `None` on a single node and in the simulation.
     pub transport: Option<Transport>,
-    /// The sockets for clients. If `None`, requests are passed to [`Running::http`] directly.
-    pub listening: Option<Listening>,
+    /// The sockets for clients. If `None`, requests are passed to [`NodeHandle::http`] directly.
+    pub listening: Option<ListenerSockets>,
 }
 
 /// A node whose services are created but not started.
 pub struct Node {
-    pub(crate) site: Site,
+    pub(crate) context: NodeContext,
     /// The services in start order, without the listeners.
     pub(crate) services: Vec<Service>,
-    listening: Option<Listening>,
+    listening: Option<ListenerSockets>,
     ingest: IngestHandler,
-    queries: QueryGate,
+    queries: QueryAdmission,
     issuers: Issuers,
     audit: Audit,
 }
 
 impl Node {
-    pub fn new(site: &Site, resources: NodeResources) -> Self {
-        let NodeResources { wal, registry, identity, ages, transport, listening } = resources;
+    pub fn new(context: &NodeContext, resources: NodeResources) -> Self {
+        let NodeResources { wal, registry, identity, generations, transport, listening } = resources;
         // The handles that more than one service uses.
         let registry = SharedRegistry::new(registry);
-        let metadata = MetadataHandle::new(site, identity, ages);
-        let gate = services::ingest::gate(site);
-        let ingest = IngestHandler::new(gate.clone(), site);
-        let queries = QueryGate::new(site, site.env.blocking.workers());
-        let issuers = Issuers::new(&site.config.cluster.issuers);
-        let backups = Backups::new(site);
-        let audit = services::audit::handle(site);
+        let metadata = MetadataHandle::new(context, identity, generations);
+        let admission = services::ingest::admission(context);
+        let ingest = IngestHandler::new(admission.clone(), context);
+        let queries = QueryAdmission::new(context, context.env.blocking.workers());
+        let issuers = Issuers::new(&context.config.cluster.issuers);
+        let backups = Backups::new(context);
+        let audit = services::audit::handle(context);
         let tls = listening.as_ref().and_then(|listening| listening.tls.clone());
 
         let services = vec![
-            services::log_writer::service(site, wal),
-            services::disk_watch::service(site),
-            services::certificates::service(site, tls),
-            services::issuers::service(site, &issuers),
-            services::links::service(site, transport, &metadata),
-            services::metadata::service(site, &metadata, registry.clone()),
-            services::shards::service(site, registry),
-            services::ingest::service(site, &gate, &ingest),
-            services::query::service(site, &queries),
-            services::placer::service(site),
-            services::audit::service(site, &audit, &gate),
-            services::backup::service(site, &backups),
-            services::live::service(site),
-            services::status::service(site, &metadata, &backups),
+            services::log_writer::service(context, wal),
+            services::disk_watch::service(context),
+            services::certificates::service(context, tls),
+            services::issuers::service(context, &issuers),
+            services::links::service(context, transport, &metadata),
+            services::metadata::service(context, &metadata, registry.clone()),
+            services::shards::service(context, registry),
+            services::ingest::service(context, &admission, &ingest),
+            services::query::service(context, &queries),
+            services::placer::service(context),
+            services::audit::service(context, &audit, &admission),
+            services::backup::service(context, &backups),
+            services::live::service(context),
+            services::status::service(context, &metadata, &backups),
         ];
-        Self { site: site.clone(), services, listening, ingest, queries, issuers, audit }
+        Self { context: context.clone(), services, listening, ingest, queries, issuers, audit }
     }
 
     /// Starts the services, followed by the listeners, which serve the routes of all of them.
-    pub async fn start(self) -> Result<Running, ActorError> {
-        let Self { site, services, listening, ingest, queries, issuers, audit } = self;
+    pub async fn start(self) -> Result<NodeHandle, ActorError> {
+        let Self { context, services, listening, ingest, queries, issuers, audit } = self;
         let mut table = ServiceTable::default();
         for service in services {
             table.add(service)?;
         }
         let admin_key = listening.as_ref().and_then(|listening| listening.admin_key);
-        let authenticator = Authenticator::new(&site, admin_key, issuers);
-        let http = HttpService::new(&site, table.routes().clone(), authenticator, audit, ingest);
+        let authenticator = Authenticator::new(&context, admin_key, issuers);
+        let http = HttpService::new(&context, table.routes().clone(), authenticator, audit, ingest);
         let closing = watch::Sender::new(false);
-        table.add(services::listeners::service(&site, listening, http.clone(), closing.subscribe()))?;
-        let root = spawn_root(&site.tree.seat(ROOT, None), SupervisorActor, table.into_children()).await?;
-        Ok(Running { root, site, queries, http, closing })
+        table.add(services::listeners::service(&context, listening, http.clone(), closing.subscribe()))?;
+        let root = spawn_root(&context.tree.register(ROOT, None), SupervisorActor, table.into_children()).await?;
+        Ok(NodeHandle { root, context, queries, http, closing })
     }
 }
 
 /// A running node.
 #[derive(Debug)]
-pub struct Running {
+pub struct NodeHandle {
     root: Root,
-    site: Site,
-    queries: QueryGate,
+    context: NodeContext,
+    queries: QueryAdmission,
     http: HttpService,
     closing: watch::Sender<bool>,
 }
 
-impl Running {
-    pub fn site(&self) -> &Site {
-        &self.site
+impl NodeHandle {
+    pub fn context(&self) -> &NodeContext {
+        &self.context
     }
 
-    pub fn queries(&self) -> &QueryGate {
+    pub fn queries(&self) -> &QueryAdmission {
         &self.queries
     }
 
@@ -125,7 +125,7 @@ impl Running {
     }
 
     /// Shuts down gracefully: transfers leadership, completes the requests in progress, and stops every actor.
-    pub async fn stop(mut self, reason: &str) -> Outcome {
+    pub async fn stop(mut self, reason: &str) -> RootExit {
         self.transfer_leadership().await;
         self.closing.send_replace(true);
         self.root.stop(reason);
@@ -138,14 +138,14 @@ impl Running {
     }
 
     /// Waits until the node has stopped.
-    pub async fn outcome(&mut self) -> Outcome {
+    pub async fn outcome(&mut self) -> RootExit {
         self.root.outcome().await
     }
 
     async fn transfer_leadership(&self) {
-        self.site.board.begin_shutdown();
+        self.context.state.begin_shutdown();
         let transferred = async {
-            while leave_leadership(&self.site) {
+            while transfer_all_leaderships(&self.context) {
                 tokio::time::sleep(limits::HAND_OVER_POLL).await;
             }
         };

@@ -29,8 +29,8 @@ pub fn hash(token: &str) -> TokenHash {
 }
 
 /// Returns the hash of the admin key in a data directory, creating the key if there is none.
-pub fn admin_key(folder: &Path) -> io::Result<TokenHash> {
-    let path = folder.join(ADMIN_KEY);
+pub fn admin_key(dir: &Path) -> io::Result<TokenHash> {
+    let path = dir.join(ADMIN_KEY);
     match fs::read_to_string(&path) {
         Ok(key) if !key.trim().is_empty() => return Ok(hash(key.trim())),
         Ok(_) => fs::remove_file(&path)?,
@@ -61,10 +61,10 @@ mod tests {
 
     #[test]
     fn admin_key_is_created_once_with_owner_only_permissions() {
-        let folder = tempfile::tempdir().unwrap();
-        let made = admin_key(folder.path()).unwrap();
-        assert_eq!(admin_key(folder.path()).unwrap(), made);
-        let file = folder.path().join(ADMIN_KEY);
+        let dir = tempfile::tempdir().unwrap();
+        let made = admin_key(dir.path()).unwrap();
+        assert_eq!(admin_key(dir.path()).unwrap(), made);
+        let file = dir.path().join(ADMIN_KEY);
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(hash(fs::read_to_string(&file).unwrap().trim()), made);
     }

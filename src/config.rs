@@ -20,23 +20,23 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::class::Class;
+use crate::class::ErrorClass;
 use crate::id::NodeId;
 use crate::limits;
 
-pub use access::{CertificateGrant, ClaimGrant, ClaimValue, Issuer, Signature};
-pub use listeners::{Listener, ListenerProtocol};
+pub use access::{CertificateGrant, ClaimGrant, ClaimValue, JwtIssuer, JwtAlgorithm};
+pub use listeners::{ListenerConfig, ListenerProtocol};
 pub use origin::{Authority, Host, Origin};
-pub use retention::{RetentionFile, RetentionRule, RetentionSettings, Selector};
+pub use retention::{RetentionFile, RetentionRuleConfig, RetentionSettings, Selector};
 pub use tls::{TlsFile, TlsMode, TlsSettings};
-pub use values::{ByteSize, Cookie, HostPort, Name, Span, StorePlace, StoreUrl};
+pub use values::{ByteSize, Cookie, HostPort, Name, ConfigDuration, StoreLocation, StoreUrl};
 
 /// An invalid configuration. Every message names the file and the problem.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file is not valid TOML, has an unknown key, or has a malformed value.
     #[error("{file}:{line}:{column}: {message}\n  {line} | {excerpt}")]
-    Text {
+    Syntax {
         file: String,
         /// Starts at 1.
         line: usize,
@@ -46,12 +46,12 @@ pub enum ConfigError {
         /// The text of the offending line.
         excerpt: String,
     },
-    #[error("{file}: `{key}` is {}, but must be {}", measured(key, *value), bounds(key, *least, *most))]
-    Bounds { file: String, key: &'static str, value: u64, least: u64, most: u64 },
+    #[error("{file}: `{key}` is {}, but must be {}", format_value(key, *value), format_range(key, *least, *most))]
+    OutOfRange { file: String, key: &'static str, value: u64, least: u64, most: u64 },
     #[error("{file}: `replication` is {value}, but must be 1, 3 or 5 and at most the number of nodes ({nodes})")]
     Replication { file: String, value: u32, nodes: u64 },
     #[error("{file}: two nodes have the same {what} `{value}`; it must be unique")]
-    NodeTwice {
+    DuplicateNode {
         file: String,
         /// The duplicated property: id, name or address.
         what: &'static str,
@@ -79,24 +79,24 @@ pub enum ConfigError {
     #[error("{file}: {why}")]
     Access { file: String, why: String },
     #[error("{file}: set both `tls.clients_certificate` and `tls.clients_key`, or neither")]
-    HalfCertificate { file: String },
+    IncompleteClientsCertificate { file: String },
     /// An unsecured listener would be reachable from the network.
     #[error(
         "{file}: `{key}` is {address}, which is reachable from other hosts, so {}. Run `millpond certs create` to secure the \
          cluster, or bind 127.0.0.1. On a trusted network, set `insecure = true` or start with `--insecure`",
-        unsecured(key)
+        security_requirement(key)
     )]
     NotLoopback { file: String, key: &'static str, address: SocketAddr },
 }
 
 impl ConfigError {
-    pub fn class(&self) -> Class {
-        Class::Refuse
+    pub fn class(&self) -> ErrorClass {
+        ErrorClass::Refuse
     }
 }
 
 /// Describes the settings that a listener needs before it may be reachable from other hosts.
-fn unsecured(key: &str) -> &'static str {
+fn security_requirement(key: &str) -> &'static str {
     if key == "http" {
         "it needs both a `[tls]` table whose `clients` is \"only\" and `authentication = true`"
     } else {
@@ -149,14 +149,14 @@ pub struct ClusterFile {
     replication: Option<u32>,
     routing: Option<Routing>,
     cookie: Option<Cookie>,
-    rehome_after: Option<Span>,
+    rehome_after: Option<ConfigDuration>,
     rebalance: Option<bool>,
     #[serde(default)]
     retention: RetentionFile,
-    nodes: Vec<Member>,
+    nodes: Vec<NodeConfig>,
     backup: Option<BackupFile>,
     #[serde(default)]
-    issuers: Vec<Issuer>,
+    issuers: Vec<JwtIssuer>,
     #[serde(default)]
     certificates: Vec<CertificateGrant>,
 }
@@ -166,14 +166,14 @@ pub struct ClusterFile {
 #[serde(deny_unknown_fields)]
 struct BackupFile {
     url: StoreUrl,
-    every: Option<Span>,
+    every: Option<ConfigDuration>,
     keep: Option<u64>,
 }
 
 /// A node's entry in the cluster file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Member {
+pub struct NodeConfig {
     /// Starts at 1 and is never reused.
     pub id: NodeId,
     /// A human-readable name.
@@ -223,34 +223,34 @@ pub struct NodeFile {
     pub limits: LimitsFile,
     /// Additional listeners.
     #[serde(default)]
-    pub listeners: Vec<Listener>,
+    pub listeners: Vec<ListenerConfig>,
 }
 
 /// The raw `[limits]` table.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LimitsFile {
-    /// See [`Limits::wal_segment_bytes`].
+    /// See [`NodeLimits::wal_segment_bytes`].
     pub wal_segment_bytes: Option<ByteSize>,
-    /// See [`Limits::wal_bytes_max`].
+    /// See [`NodeLimits::wal_bytes_max`].
     pub wal_bytes_max: Option<ByteSize>,
-    /// See [`Limits::head_bytes_max`].
+    /// See [`NodeLimits::head_bytes_max`].
     pub head_bytes_max: Option<ByteSize>,
-    /// See [`Limits::sealing_bytes_max`].
+    /// See [`NodeLimits::sealing_bytes_max`].
     pub sealing_bytes_max: Option<ByteSize>,
-    /// See [`Limits::head_age_max`].
-    pub head_age_max: Option<Span>,
-    /// See [`Limits::connections_max`].
+    /// See [`NodeLimits::head_age_max`].
+    pub head_age_max: Option<ConfigDuration>,
+    /// See [`NodeLimits::connections_max`].
     pub connections_max: Option<u64>,
-    /// See [`Limits::queries_running_max`].
+    /// See [`NodeLimits::queries_running_max`].
     pub queries_running_max: Option<u64>,
-    /// See [`Limits::disk_warn_percent`].
+    /// See [`NodeLimits::disk_warn_percent`].
     pub disk_warn_percent: Option<u64>,
-    /// See [`Limits::disk_refuse_percent`].
+    /// See [`NodeLimits::disk_refuse_percent`].
     pub disk_refuse_percent: Option<u64>,
-    /// See [`Limits::disk_warn_free`].
+    /// See [`NodeLimits::disk_warn_free`].
     pub disk_warn_free: Option<ByteSize>,
-    /// See [`Limits::disk_refuse_free`].
+    /// See [`NodeLimits::disk_refuse_free`].
     pub disk_refuse_free: Option<ByteSize>,
 }
 
@@ -266,16 +266,16 @@ pub struct ClusterSettings {
     /// A shared value that keeps nodes of different clusters from connecting.
     pub cookie: Cookie,
     /// How long a node may be unreachable before its replicas are moved to other nodes.
-    pub rehome_after: Span,
+    pub rehome_after: ConfigDuration,
     /// Whether replicas are moved to balance the nodes.
     pub rebalance: bool,
     pub retention: RetentionSettings,
     /// The initial nodes, ordered by id. For a node that joins later, this lists itself and the nodes it can contact.
-    pub nodes: Vec<Member>,
+    pub nodes: Vec<NodeConfig>,
     /// The backup schedule. If `None`, backups run only on request.
     pub backup: Option<BackupSettings>,
     /// The accepted JWT issuers and their grants.
-    pub issuers: Vec<Issuer>,
+    pub issuers: Vec<JwtIssuer>,
     /// The grants for client certificates.
     pub certificates: Vec<CertificateGrant>,
 }
@@ -285,14 +285,14 @@ pub struct ClusterSettings {
 pub struct BackupSettings {
     pub url: StoreUrl,
     /// The time from the start of one backup to the start of the next.
-    pub every: Span,
+    pub every: ConfigDuration,
     /// The number of this cluster's backups to keep.
     pub keep: u64,
 }
 
 /// The hash of one cluster setting, which nodes compare during the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KeyPrint {
+pub struct SettingHash {
     /// The key in the cluster file.
     pub key: &'static str,
     /// The XXH3-64 hash of the key and its value.
@@ -327,17 +327,17 @@ pub struct NodeSettings {
     /// Whether operators may inject actor panics.
     pub fault_injection: bool,
     pub log_format: LogFormat,
-    pub limits: Limits,
+    pub limits: NodeLimits,
     /// `None` disables TLS.
     pub tls: Option<TlsSettings>,
     /// Additional listeners.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub listeners: Vec<Listener>,
+    pub listeners: Vec<ListenerConfig>,
 }
 
 /// The configurable limits. All other limits are constants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct Limits {
+pub struct NodeLimits {
     /// The size of one WAL file.
     pub wal_segment_bytes: ByteSize,
     /// The size of the node's WAL above which an unreachable replica no longer prevents trimming.
@@ -348,7 +348,7 @@ pub struct Limits {
     /// applies backpressure to writes.
     pub sealing_bytes_max: ByteSize,
     /// The age, in shard time, at which a head is sealed even if it is small.
-    pub head_age_max: Span,
+    pub head_age_max: ConfigDuration,
     /// The maximum concurrent connections of the HTTP listener.
     pub connections_max: u64,
     /// The maximum concurrent queries. Further queries wait.
@@ -377,27 +377,27 @@ fn parse<T: for<'de> Deserialize<'de>>(text: &str, file: &str) -> Result<T, Conf
         let line = before.matches('\n').count() + 1;
         let column = before.rsplit('\n').next().map_or(0, |line| line.chars().count()) + 1;
         let excerpt = text.lines().nth(line - 1).unwrap_or("").to_owned();
-        ConfigError::Text { file: file.to_owned(), line, column, message: error.message().to_owned(), excerpt }
+        ConfigError::Syntax { file: file.to_owned(), line, column, message: error.message().to_owned(), excerpt }
     })
 }
 
 /// Formats a value in the unit of its key.
-fn measured(key: &str, value: u64) -> String {
+fn format_value(key: &str, value: u64) -> String {
     if key.contains("_bytes") { ByteSize(value).to_string() } else { value.to_string() }
 }
 
-fn bounds(key: &str, least: u64, most: u64) -> String {
+fn format_range(key: &str, least: u64, most: u64) -> String {
     match most {
-        u64::MAX => format!("at least {}", measured(key, least)),
-        _ => format!("from {} to {}", measured(key, least), measured(key, most)),
+        u64::MAX => format!("at least {}", format_value(key, least)),
+        _ => format!("from {} to {}", format_value(key, least), format_value(key, most)),
     }
 }
 
-fn within(file: &str, key: &'static str, value: u64, least: u64, most: u64) -> Result<u64, ConfigError> {
+fn check_range(file: &str, key: &'static str, value: u64, least: u64, most: u64) -> Result<u64, ConfigError> {
     if (least..=most).contains(&value) {
         return Ok(value);
     }
-    Err(ConfigError::Bounds { file: file.to_owned(), key, value, least, most })
+    Err(ConfigError::OutOfRange { file: file.to_owned(), key, value, least, most })
 }
 
 impl ClusterFile {
@@ -406,12 +406,12 @@ impl ClusterFile {
         parse(text, file)
     }
 
-    /// Maps every file path through `place`. Paths in a cluster file are relative to that file.
+    /// Maps every file path through `map_path`. Paths in a cluster file are relative to that file.
     #[must_use]
-    pub fn with_paths(mut self, place: impl Fn(String) -> String) -> Self {
+    pub fn with_paths(mut self, map_path: impl Fn(String) -> String) -> Self {
         for issuer in &mut self.issuers {
-            issuer.keys = issuer.keys.take().map(&place);
-            issuer.client_secret_file = issuer.client_secret_file.take().map(&place);
+            issuer.keys = issuer.keys.take().map(&map_path);
+            issuer.client_secret_file = issuer.client_secret_file.take().map(&map_path);
         }
         self
     }
@@ -419,24 +419,24 @@ impl ClusterFile {
     /// Applies the defaults and validates the settings. `file` is the file's name, for error messages.
     pub fn resolve(self, file: &str) -> Result<ClusterSettings, ConfigError> {
         let mut nodes = self.nodes;
-        let count = within(file, "nodes", nodes.len() as u64, 1, limits::NODES_MAX as u64)?;
+        let count = check_range(file, "nodes", nodes.len() as u64, 1, limits::NODES_MAX as u64)?;
         nodes.sort_by_key(|member| member.id);
         for member in &nodes {
-            within(file, "nodes.id", member.id.0, 1, u64::from(u32::MAX))?;
+            check_range(file, "nodes.id", member.id.0, 1, u64::from(u32::MAX))?;
         }
-        unique(file, "id", nodes.iter().map(|member| member.id.to_string()))?;
-        unique(file, "name", nodes.iter().map(|member| member.name.to_string()))?;
+        check_unique(file, "id", nodes.iter().map(|member| member.id.to_string()))?;
+        check_unique(file, "name", nodes.iter().map(|member| member.name.to_string()))?;
         let addresses = nodes.iter().flat_map(|member| [member.peer.to_string(), member.http.to_string()]);
-        unique(file, "address", addresses)?;
+        check_unique(file, "address", addresses)?;
         let shards = self.shards.unwrap_or(limits::SHARDS);
-        within(file, "shards", shards.into(), 1, limits::SHARDS_MAX.into())?;
+        check_range(file, "shards", shards.into(), 1, limits::SHARDS_MAX.into())?;
         let replication = self.replication.unwrap_or(if count < 3 { 1 } else { 3 });
         if !limits::REPLICATION_ALLOWED.contains(&replication) || u64::from(replication) > count {
             return Err(ConfigError::Replication { file: file.to_owned(), value: replication, nodes: count });
         }
         let rehome_after = self.rehome_after.map_or(limits::REHOME_AFTER, |span| span.0);
         let (least, most) = limits::REHOME_AFTER_BOUNDS;
-        within(file, "rehome_after (ms)", millis(rehome_after), millis(least), millis(most))?;
+        check_range(file, "rehome_after (ms)", millis(rehome_after), millis(least), millis(most))?;
         access::check(file, &self.issuers, &self.certificates)?;
         Ok(ClusterSettings {
             name: self.name,
@@ -444,7 +444,7 @@ impl ClusterFile {
             replication,
             routing: self.routing.unwrap_or_default(),
             cookie: self.cookie.unwrap_or_else(|| Cookie("millpond".to_owned())),
-            rehome_after: Span(rehome_after),
+            rehome_after: ConfigDuration(rehome_after),
             rebalance: self.rebalance.unwrap_or(true),
             retention: self.retention.resolve(file)?,
             nodes,
@@ -459,18 +459,18 @@ impl BackupFile {
     fn resolve(self, file: &str) -> Result<BackupSettings, ConfigError> {
         let every = self.every.map_or(limits::BACKUP_EVERY, |span| span.0);
         let (least, most) = limits::BACKUP_EVERY_BOUNDS;
-        within(file, "backup.every (ms)", millis(every), millis(least), millis(most))?;
+        check_range(file, "backup.every (ms)", millis(every), millis(least), millis(most))?;
         let (least, most) = limits::BACKUP_KEEP_BOUNDS;
-        let keep = within(file, "backup.keep", self.keep.unwrap_or(limits::BACKUP_KEEP), least, most)?;
-        Ok(BackupSettings { url: self.url, every: Span(every), keep })
+        let keep = check_range(file, "backup.keep", self.keep.unwrap_or(limits::BACKUP_KEEP), least, most)?;
+        Ok(BackupSettings { url: self.url, every: ConfigDuration(every), keep })
     }
 }
 
-fn unique(file: &str, what: &'static str, values: impl Iterator<Item = String>) -> Result<(), ConfigError> {
+fn check_unique(file: &str, what: &'static str, values: impl Iterator<Item = String>) -> Result<(), ConfigError> {
     let mut seen = BTreeSet::new();
     for value in values {
         if !seen.insert(value.clone()) {
-            return Err(ConfigError::NodeTwice { file: file.to_owned(), what, value });
+            return Err(ConfigError::DuplicateNode { file: file.to_owned(), what, value });
         }
     }
     Ok(())
@@ -482,14 +482,14 @@ impl ClusterSettings {
     ///
     /// Settings that describe the initial cluster, or that only the leader uses, must match only until the cluster is formed. After that,
     /// the cluster state holds the nodes and the replication factor, and the rest can be changed one node at a time.
-    pub fn key_prints(&self) -> Vec<KeyPrint> {
-        let print = |key: &'static str, lasting: bool, value: &dyn fmt::Display| KeyPrint {
+    pub fn setting_hashes(&self) -> Vec<SettingHash> {
+        let print = |key: &'static str, lasting: bool, value: &dyn fmt::Display| SettingHash {
             key,
             hash: xxh3_64(format!("{key}={value}").as_bytes()),
             lasting,
         };
         let mut nodes = String::new();
-        for Member { id, name, peer, http, zone } in &self.nodes {
+        for NodeConfig { id, name, peer, http, zone } in &self.nodes {
             let zone = zone.as_ref().map_or("", Name::as_str);
             nodes.push_str(&format!("{id} {name} {peer} {http} {zone}\n"));
         }
@@ -513,11 +513,11 @@ impl ClusterSettings {
 
     /// Returns one hash of all settings, for display: XXH3-64 of one `key=hash` line per setting.
     pub fn fingerprint(&self) -> u64 {
-        let lines = self.key_prints().into_iter().map(|KeyPrint { key, hash, .. }| format!("{key}={hash:016x}\n"));
+        let lines = self.setting_hashes().into_iter().map(|SettingHash { key, hash, .. }| format!("{key}={hash:016x}\n"));
         xxh3_64(lines.collect::<String>().as_bytes())
     }
 
-    pub fn node(&self, id: NodeId) -> Option<&Member> {
+    pub fn node(&self, id: NodeId) -> Option<&NodeConfig> {
         self.nodes.iter().find(|member| member.id == id)
     }
 
@@ -533,10 +533,10 @@ impl ClusterSettings {
             replication: 1,
             routing: Routing::Hash,
             cookie: Cookie("millpond".to_owned()),
-            rehome_after: Span(limits::REHOME_AFTER),
+            rehome_after: ConfigDuration(limits::REHOME_AFTER),
             rebalance: true,
             retention: RetentionSettings::default(),
-            nodes: vec![Member {
+            nodes: vec![NodeConfig {
                 id: NodeId(1),
                 name: Name("node-1".to_owned()),
                 peer: local(4_100),
@@ -575,16 +575,16 @@ impl NodeFile {
         let tls = self.tls.map(|tls| tls.resolve(file)).transpose()?;
         let authentication = self.authentication.unwrap_or(false);
         let only = |mode: fn(&TlsSettings) -> TlsMode| tls.as_ref().is_some_and(|tls| mode(tls) == TlsMode::Only);
-        let open = insecure || authentication && only(|tls| tls.clients);
-        let http = bind(file, "http", self.http, &member.http, open)?;
-        let secured = listeners::Secured { open, asks: authentication, tls: only(|tls| tls.clients) };
+        let allows_remote = insecure || authentication && only(|tls| tls.clients);
+        let http = bind_address(file, "http", self.http, &member.http, allows_remote)?;
+        let secured = listeners::NodeSecurity { allows_remote, authentication: authentication, tls: only(|tls| tls.clients) };
         listeners::check(file, &self.listeners, secured)?;
         let peer = match cluster.nodes.len() {
             1 => None,
-            _ => Some(bind(file, "peer", self.peer, &member.peer, insecure || only(|tls| tls.nodes))?),
+            _ => Some(bind_address(file, "peer", self.peer, &member.peer, insecure || only(|tls| tls.nodes))?),
         };
         let memory_bytes = self.memory_bytes.unwrap_or(ByteSize(limits::MEMORY_BYTES));
-        within(file, "memory_bytes", memory_bytes.0, limits::MEMORY_BYTES_MIN, u64::MAX)?;
+        check_range(file, "memory_bytes", memory_bytes.0, limits::MEMORY_BYTES_MIN, u64::MAX)?;
         let node = NodeSettings {
             id,
             name: member.name.clone(),
@@ -607,7 +607,7 @@ impl NodeFile {
     }
 }
 
-fn bind(
+fn bind_address(
     file: &str,
     key: &'static str,
     chosen: Option<SocketAddr>,
@@ -623,32 +623,32 @@ fn bind(
 }
 
 impl LimitsFile {
-    fn resolve(self, file: &str) -> Result<Limits, ConfigError> {
-        let segment = self.wal_segment_bytes.map_or(limits::WAL_SEGMENT_BYTES, |size| size.0);
+    fn resolve(self, file: &str) -> Result<NodeLimits, ConfigError> {
+        let segment = self.wal_segment_bytes.map_or(limits::WAL_FILE_BYTES, |size| size.0);
         let (least, most) = (2 * limits::WAL_GROUP_BYTES_MAX as u64 + (1 << 20), 256 << 20);
-        within(file, "limits.wal_segment_bytes", segment, least, most)?;
+        check_range(file, "limits.wal_segment_bytes", segment, least, most)?;
         let wal = self.wal_bytes_max.map_or(limits::WAL_BYTES_MAX.max(4 * segment), |size| size.0);
-        within(file, "limits.wal_bytes_max", wal, 4 * segment, u64::MAX)?;
-        let head = self.head_bytes_max.map_or(limits::HEAD_BYTES_MAX as u64, |size| size.0);
-        within(file, "limits.head_bytes_max", head, limits::BLOCK_FRAME_RAW_BYTES_MAX as u64, u64::MAX)?;
+        check_range(file, "limits.wal_bytes_max", wal, 4 * segment, u64::MAX)?;
+        let prefix = self.head_bytes_max.map_or(limits::HEAD_BYTES_MAX as u64, |size| size.0);
+        check_range(file, "limits.head_bytes_max", prefix, limits::BLOCK_FRAME_RAW_BYTES_MAX as u64, u64::MAX)?;
         let sealing = self.sealing_bytes_max.map_or(limits::SEALING_BYTES_MAX as u64, |size| size.0);
-        within(file, "limits.sealing_bytes_max", sealing, limits::BLOCK_FRAME_RAW_BYTES_MAX as u64, u64::MAX)?;
+        check_range(file, "limits.sealing_bytes_max", sealing, limits::BLOCK_FRAME_RAW_BYTES_MAX as u64, u64::MAX)?;
         let age = self.head_age_max.map_or(limits::HEAD_AGE_MAX, |span| span.0);
-        within(file, "limits.head_age_max (ms)", millis(age), 1_000, millis(limits::KEY_LIFE))?;
+        check_range(file, "limits.head_age_max (ms)", millis(age), 1_000, millis(limits::KEY_TTL))?;
         let connections = self.connections_max.unwrap_or(limits::CONNECTIONS_MAX as u64);
         let queries = self.queries_running_max.unwrap_or(limits::QUERIES_RUNNING_MAX as u64);
         let (warn, refuse) = limits::DISK_PERCENT;
-        let refuse = within(file, "limits.disk_refuse_percent", self.disk_refuse_percent.unwrap_or(refuse), 1, 100)?;
+        let refuse = check_range(file, "limits.disk_refuse_percent", self.disk_refuse_percent.unwrap_or(refuse), 1, 100)?;
         let warn = self.disk_warn_percent.unwrap_or(warn.min(refuse));
-        Ok(Limits {
+        Ok(NodeLimits {
             wal_segment_bytes: ByteSize(segment),
             wal_bytes_max: ByteSize(wal),
-            head_bytes_max: ByteSize(head),
+            head_bytes_max: ByteSize(prefix),
             sealing_bytes_max: ByteSize(sealing),
-            head_age_max: Span(age),
-            connections_max: within(file, "limits.connections_max", connections, 1, 1 << 20)?,
-            queries_running_max: within(file, "limits.queries_running_max", queries, 1, 1 << 10)?,
-            disk_warn_percent: within(file, "limits.disk_warn_percent", warn, 1, refuse)?,
+            head_age_max: ConfigDuration(age),
+            connections_max: check_range(file, "limits.connections_max", connections, 1, 1 << 20)?,
+            queries_running_max: check_range(file, "limits.queries_running_max", queries, 1, 1 << 10)?,
+            disk_warn_percent: check_range(file, "limits.disk_warn_percent", warn, 1, refuse)?,
             disk_refuse_percent: refuse,
             disk_warn_free: self.disk_warn_free.unwrap_or(ByteSize(limits::DISK_FREE.0)),
             disk_refuse_free: self.disk_refuse_free.unwrap_or(ByteSize(limits::DISK_FREE.1)),

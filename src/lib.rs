@@ -10,7 +10,7 @@
 //! 2. [`protocol`], [`reader`] and [`normalize`]: how requests and files become records.
 //! 3. [`routing`], [`placement`] and [`cluster`]: which shard and nodes a record belongs to.
 //! 4. [`link`], [`entry`] and [`consensus`]: peer connections and Raft.
-//! 5. [`shard`], [`block`] and [`storage`]: the shard state machine and its files. [`merging`] plans compaction, [`retention`]
+//! 5. [`shard`], [`block`] and [`storage`]: the shard state machine and its files. [`compaction`] plans compaction, [`retention`]
 //!    expires segments, and [`transfer`] copies them to a new replica.
 //! 6. [`query`]: LogQL.
 //! 7. [`backup`] and [`config`].
@@ -21,7 +21,7 @@ pub mod consensus;
 pub mod link;
 
 pub use millpond_base::{
-    access, class, entry, id, label, limits, matcher, memory, merging, mutant, record, retention, routing, time, units,
+    access, class, entry, id, label, limits, matcher, memory, compaction, mutant, record, retention, routing, time, units,
     versioned,
 };
 pub use millpond_block as block;

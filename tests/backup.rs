@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use hyper_util::rt::TokioIo;
-use millpond::backup::Manifest;
-use millpond_actors::testbed::observe::{self, Source};
-use millpond_client::http::{Outcome, StreamBody, encode};
+use millpond::backup::BackupManifest;
+use millpond_actors::testbed::observe::{self, ReadSource};
+use millpond_client::http::{PushOutcome, StreamBody, encode};
 use s3s::auth::SimpleAuth;
 use s3s::service::S3ServiceBuilder;
 use tokio::net::TcpListener;
 
-use crate::harness::{Load, MILLPOND, Producers, SOON, World, files, wait_until};
+use crate::harness::{Load, MILLPOND, Producers, WAIT_TIMEOUT, TestCluster, files, wait_until};
 
 /// The longest line that ingest accepts.
 const LINE_BYTES: usize = 256 << 10;
@@ -30,26 +30,26 @@ async fn millpond(arguments: &[&str], variables: &[(String, String)]) -> (Output
 }
 
 /// Runs a command that must succeed, and returns its output.
-async fn done(arguments: &[&str], variables: &[(String, String)]) -> String {
+async fn run_ok(arguments: &[&str], variables: &[(String, String)]) -> String {
     let (output, text) = millpond(arguments, variables).await;
     assert!(output.status.success(), "{arguments:?}: {text}");
     text
 }
 
-async fn failed(arguments: &[&str], variables: &[(String, String)]) -> String {
+async fn run_failing(arguments: &[&str], variables: &[(String, String)]) -> String {
     let (output, text) = millpond(arguments, variables).await;
     assert_eq!(output.status.code(), Some(1), "{arguments:?}: {text}");
     text
 }
 
 /// A stored record: timestamp, labels, metadata and line.
-type Whole = (i64, BTreeMap<String, String>, BTreeMap<String, String>, String);
+type ComparableRecord = (i64, BTreeMap<String, String>, BTreeMap<String, String>, String);
 
 /// Returns the records of one service, in offset order within each shard.
-async fn records_of(world: &World, service: &str) -> Vec<Whole> {
+async fn records_of(world: &TestCluster, service: &str) -> Vec<ComparableRecord> {
     let mut found = Vec::new();
-    let url = world.running().remove(0);
-    for shard in world.led_shards().await {
+    let url = world.running_urls().remove(0);
+    for shard in world.wait_for_leaders().await {
         let see = |record: observe::RecordView<'_>| {
             if record.labels.get("service_name").is_some_and(|name| name == service) {
                 let owned = |pairs: &BTreeMap<_, _>| {
@@ -66,14 +66,14 @@ async fn records_of(world: &World, service: &str) -> Vec<Whole> {
                 ));
             }
         };
-        observe::read_shard(&world.client, &url, shard.shard, 0, Source::Leader, see).await.unwrap();
+        observe::read_shard(&world.client, &url, shard.shard, 0, ReadSource::Leader, see).await.unwrap();
     }
     found
 }
 
 /// Stores records that a second pass through ingest could treat differently: old, out of order, at the size limit, or with unusual
 /// metadata.
-async fn store_odd_records(world: &World) {
+async fn store_odd_records(world: &TestCluster) {
     let mut stream = StreamBody::new(r#"{service_name="odd",quote="a\"b\\c"}"#);
     for (timestamp, line) in
         [(5, "five"), (-3, "before the epoch"), (3, ""), (3, ""), (1_700_000_000_000_000_000, "ERROR no")]
@@ -82,7 +82,7 @@ async fn store_odd_records(world: &World) {
     }
     stream.push(7, &"ü".repeat(LINE_BYTES / 2), []);
     let outcome = world.client.push(&world.url(1), encode([&stream])).await;
-    assert!(matches!(outcome, Outcome::Stored { .. }), "{outcome:?}");
+    assert!(matches!(outcome, PushOutcome::Stored { .. }), "{outcome:?}");
 }
 
 fn flip_a_bit(path: &Path) {
@@ -101,171 +101,171 @@ fn uploaded_and_reused(text: &str) -> (u64, u64) {
     (number("; uploaded "), number("; reused "))
 }
 
-fn one(folder: &Path, end: &str) -> PathBuf {
-    let found = files(folder, end);
+fn only_file(dir: &Path, end: &str) -> PathBuf {
+    let found = files(dir, end);
     assert_eq!(found.len(), 1, "{found:?}");
     found.into_iter().next().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_under_load_is_complete_and_incremental_and_restores_once_into_a_different_shard_count() {
-    let world = World::start(3, "").await;
-    let kept = tempfile::tempdir().unwrap();
-    let url = format!("file://{}", kept.path().join("a store").display());
+    let world = TestCluster::start(3, "").await;
+    let backup_dir = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", backup_dir.path().join("a store").display());
     let node = world.url(2);
     store_odd_records(&world).await;
     let producers = Producers::start(&world.cluster, Load::light());
-    producers.all_progress(SOON).await;
-    let first = done(&["backup", "run", &url, "--node", &node], &[]).await;
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
+    let first = run_ok(&["backup", "run", &url, "--node", &node], &[]).await;
     assert!(uploaded_and_reused(&first).0 > 0, "{first}");
-    producers.all_progress(SOON).await;
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
     let acknowledged = producers.acknowledged();
-    let second = done(&["backup", "run", &url, "--node", &node], &[]).await;
+    let second = run_ok(&["backup", "run", &url, "--node", &node], &[]).await;
     let (uploaded, reused) = uploaded_and_reused(&second);
     assert!(uploaded > 0 && reused == uploaded_and_reused(&first).0, "{first}{second}");
-    producers.all_progress(SOON).await;
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
     let produced = producers.stop().await;
-    let third = done(&["backup", "run", &url, "--node", &world.url(1)], &[]).await;
+    let third = run_ok(&["backup", "run", &url, "--node", &world.url(1)], &[]).await;
     assert_eq!(uploaded_and_reused(&third).1, uploaded + reused, "{third}");
     let closed = format!("http://{}", std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap());
-    let idle = done(&["backup", "run", &url, "--node", &closed, "--node", &node], &[]).await;
+    let idle = run_ok(&["backup", "run", &url, "--node", &closed, "--node", &node], &[]).await;
     assert_eq!(uploaded_and_reused(&idle).0, 0, "no records were stored since the last backup: {idle}");
 
-    let listed = done(&["backup", "list", &url, "--json"], &[]).await;
+    let listed = run_ok(&["backup", "list", &url, "--json"], &[]).await;
     let ids: Vec<String> = listed
         .lines()
         .map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap()["id"].as_str().unwrap().to_owned())
         .collect();
     assert_eq!(ids.len(), 4, "{listed}");
     for id in &ids {
-        assert!(done(&["backup", "verify", &url, "--backup", id], &[]).await.contains("is intact"));
+        assert!(run_ok(&["backup", "verify", &url, "--backup", id], &[]).await.contains("is intact"));
     }
-    let status = done(&["status", "--node", &node], &[]).await;
+    let status = run_ok(&["status", "--node", &node], &[]).await;
     assert!(status.contains("backup") && status.contains("last succeeded at"), "{status}");
 
-    let mut target = World::prepare_single(5);
+    let mut target = TestCluster::prepare_single(5);
     target.start_all().await;
     let to = target.url(1);
     let restore = ["restore", "--from", &url, "--backup", &ids[1], "--to", &to];
-    done(&restore, &[]).await;
-    target.verify(&produced.by_then(acknowledged.clone())).await;
+    run_ok(&restore, &[]).await;
+    target.verify(&produced.with_acknowledged(acknowledged.clone())).await;
     let odd = records_of(&world, "odd").await;
     assert!(odd.len() == 6 && odd.iter().any(|(timestamp, ..)| *timestamp == -3));
     assert_eq!(records_of(&target, "odd").await, odd);
-    assert!(done(&restore, &[]).await.contains("nothing to do"));
+    assert!(run_ok(&restore, &[]).await.contains("nothing to do"));
 
     // Simulate a restore that was killed before it saved any progress. It sends every record again.
-    let noted = one(&kept.path().join("a store/restores"), ".json");
-    let mut progress: serde_json::Value = serde_json::from_slice(&fs::read(&noted).unwrap()).unwrap();
+    let progress_file = only_file(&backup_dir.path().join("a store/restores"), ".json");
+    let mut progress: serde_json::Value = serde_json::from_slice(&fs::read(&progress_file).unwrap()).unwrap();
     (progress["done"], progress["finished"]) = (serde_json::json!({}), serde_json::json!(false));
-    fs::write(&noted, progress.to_string()).unwrap();
-    assert!(done(&restore, &[]).await.contains("resuming an earlier restore"));
-    target.verify(&produced.by_then(acknowledged)).await;
+    fs::write(&progress_file, progress.to_string()).unwrap();
+    assert!(run_ok(&restore, &[]).await.contains("resuming an earlier restore"));
+    target.verify(&produced.with_acknowledged(acknowledged)).await;
     assert_eq!(records_of(&target, "odd").await, odd);
-    let other = failed(&["restore", "--from", &url, "--backup", &ids[0], "--to", &to], &[]).await;
+    let other = run_failing(&["restore", "--from", &url, "--backup", &ids[0], "--to", &to], &[]).await;
     assert!(other.contains("already has records"), "{other}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn corrupt_and_missing_backup_files_are_reported_and_not_restored() {
-    let mut world = World::prepare_single(2);
+    let mut world = TestCluster::prepare_single(2);
     world.start_all().await;
-    let kept = tempfile::tempdir().unwrap();
-    let url = format!("file://{}", kept.path().display());
+    let backup_dir = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", backup_dir.path().display());
     let node = world.url(1);
-    let nowhere = kept.path().join("nowhere");
+    let nowhere = backup_dir.path().join("nowhere");
     for command in [&["backup", "list"][..], &["backup", "verify"], &["restore", "--to", &node, "--from"]] {
-        let none = failed(&[command, &[&format!("{url}/nowhere")]].concat(), &[]).await;
+        let none = run_failing(&[command, &[&format!("{url}/nowhere")]].concat(), &[]).await;
         assert!(none.contains("no such directory") && !nowhere.exists(), "{command:?}: {none}");
     }
-    assert!(failed(&["backup", "verify", &url], &[]).await.contains("no backups found"));
-    assert!(done(&["backup", "list", &url], &[]).await.contains("no backups found"));
+    assert!(run_failing(&["backup", "verify", &url], &[]).await.contains("no backups found"));
+    assert!(run_ok(&["backup", "list", &url], &[]).await.contains("no backups found"));
     let lines: Vec<String> = (0..500).map(|number| format!("line {number}")).collect();
     world.store(1, r#"{service_name="one"}"#, &lines).await;
-    done(&["backup", "run", &url, "--node", &node], &[]).await;
-    let segment = one(&kept.path().join("segments"), "");
+    run_ok(&["backup", "run", &url, "--node", &node], &[]).await;
+    let segment = only_file(&backup_dir.path().join("segments"), "");
     let whole = fs::read(&segment).unwrap();
 
-    let mut target = World::prepare_single(3);
+    let mut target = TestCluster::prepare_single(3);
     target.start_all().await;
     let to = target.url(1);
     flip_a_bit(&segment);
-    let damaged = failed(&["backup", "verify", &url], &[]).await;
+    let damaged = run_failing(&["backup", "verify", &url], &[]).await;
     assert!(damaged.contains("offsets 0 to 499") && damaged.contains("1 of 1 segments"), "{damaged}");
-    assert!(failed(&["restore", "--from", &url, "--to", &to], &[]).await.contains("is damaged"));
+    assert!(run_failing(&["restore", "--from", &url, "--to", &to], &[]).await.contains("is damaged"));
     fs::remove_file(&segment).unwrap();
-    let missing = failed(&["backup", "verify", &url], &[]).await;
+    let missing = run_failing(&["backup", "verify", &url], &[]).await;
     assert!(missing.contains("segments/") && missing.contains(" does not exist in "), "{missing}");
     fs::write(&segment, &whole).unwrap();
-    assert!(done(&["backup", "verify", &url], &[]).await.contains("500 records"));
-    done(&["restore", "--from", &url, "--to", &to], &[]).await;
+    assert!(run_ok(&["backup", "verify", &url], &[]).await.contains("500 records"));
+    run_ok(&["restore", "--from", &url, "--to", &to], &[]).await;
     assert_eq!(records_of(&target, "one").await, records_of(&world, "one").await);
 
     fs::remove_file(&segment).unwrap();
-    let again = done(&["backup", "run", &url, "--node", &node], &[]).await;
+    let again = run_ok(&["backup", "run", &url, "--node", &node], &[]).await;
     assert_eq!(uploaded_and_reused(&again), (1, 0), "a missing segment must be uploaded again: {again}");
-    let manifest = files(&kept.path().join("backups"), ".json").remove(0);
+    let manifest = files(&backup_dir.path().join("backups"), ".json").remove(0);
     flip_a_bit(&manifest);
-    assert!(failed(&["backup", "list", &url], &[]).await.contains("is damaged"));
+    assert!(run_failing(&["backup", "list", &url], &[]).await.contains("is damaged"));
 }
 
 /// Appends lines to the cluster file. Nodes read them when they start.
-fn with_lines(world: &World, lines: &str) {
-    let mut file = fs::OpenOptions::new().append(true).open(world.folder.path().join("cluster.toml")).unwrap();
+fn append_to_cluster_file(world: &TestCluster, lines: &str) {
+    let mut file = fs::OpenOptions::new().append(true).open(world.dir.path().join("cluster.toml")).unwrap();
     write!(file, "\n{lines}").unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_into_a_cluster_with_different_retention_fails_and_prints_the_settings_to_use() {
-    let mut world = World::prepare_single(2);
-    with_lines(&world, "[retention]\nrules = [{ selector = '{service_name=\"secret\"}', age = \"1s\" }]\n");
+    let mut world = TestCluster::prepare_single(2);
+    append_to_cluster_file(&world, "[retention]\nrules = [{ selector = '{service_name=\"secret\"}', age = \"1s\" }]\n");
     world.start_all().await;
     world.store(1, r#"{service_name="secret"}"#, &["hidden soon".to_owned()]).await;
-    let kept = tempfile::tempdir().unwrap();
-    let url = format!("file://{}", kept.path().display());
-    done(&["backup", "run", &url, "--node", &world.url(1)], &[]).await;
+    let backup_dir = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", backup_dir.path().display());
+    run_ok(&["backup", "run", &url, "--node", &world.url(1)], &[]).await;
 
-    let mut target = World::prepare_single(3);
+    let mut target = TestCluster::prepare_single(3);
     target.start_all().await;
     let to = target.url(1);
-    let refused = failed(&["restore", "--from", &url, "--to", &to], &[]).await;
+    let refused = run_failing(&["restore", "--from", &url, "--to", &to], &[]).await;
     assert!(refused.contains(r#"backup:  {service_name="secret"} shown for 1s"#), "{refused}");
     assert!(refused.contains("cluster: kept forever"), "{refused}");
     assert!(records_of(&target, "secret").await.is_empty(), "a rejected restore must store nothing");
 
     let (_, to_set) = refused.split_once("\n\n").unwrap();
     target.cluster.node(1).kill().unwrap();
-    with_lines(&target, to_set);
+    append_to_cluster_file(&target, to_set);
     target.start_all().await;
-    done(&["restore", "--from", &url, "--to", &to], &[]).await;
+    run_ok(&["restore", "--from", &url, "--to", &to], &[]).await;
     assert_eq!(records_of(&target, "secret").await, records_of(&world, "secret").await);
-    wait_until("the restored cluster hides the record too", SOON, || async {
+    wait_until("the restored cluster hides the record too", WAIT_TIMEOUT, || async {
         let shown = target.query(1, r#"{service_name="secret"}"#).await;
         if shown.is_empty() { Ok(()) } else { Err(format!("{shown:?}")) }
     })
     .await;
 
-    let mut other = World::prepare_single(1);
+    let mut other = TestCluster::prepare_single(1);
     other.start_all().await;
-    done(&["restore", "--from", &url, "--to", &other.url(1), "--other-retention"], &[]).await;
+    run_ok(&["restore", "--from", &url, "--to", &other.url(1), "--other-retention"], &[]).await;
     assert_eq!(other.query(1, r#"{service_name="secret"}"#).await, ["hidden soon"]);
 }
 
 /// Waits until a node has exactly one segment of a shard, and returns its path.
-async fn only_segment(world: &World, id: u64, shard: u32) -> PathBuf {
+async fn only_segment(world: &TestCluster, id: u64, shard: u32) -> PathBuf {
     let node = world.cluster.nodes.iter().find(|node| node.id == id).unwrap();
-    let folder = node.data.join("shards").join(shard.to_string());
-    wait_until("the node has the segment", SOON, || async {
-        let found = files(&folder, ".blocks");
+    let dir = node.data.join("shards").join(shard.to_string());
+    wait_until("the node has the segment", WAIT_TIMEOUT, || async {
+        let found = files(&dir, ".blocks");
         if let [only] = found.as_slice() { Ok(only.clone()) } else { Err(format!("{found:?}")) }
     })
     .await
 }
 
 /// Waits for the scrubber's first pass over a shard. After that, the node finds new damage only when it reads the file.
-async fn scrubbed(world: &World, id: u64, shard: u32) {
+async fn wait_for_scrub(world: &TestCluster, id: u64, shard: u32) {
     let name = format!("shard-{shard}/scrubber");
-    wait_until("the scrubber finishes its first pass", SOON, || async {
+    wait_until("the scrubber finishes its first pass", WAIT_TIMEOUT, || async {
         let actors = world.actors(id).await;
         let round =
             actors.iter().find(|actor| actor.name == name).and_then(|actor| actor.details.get("round").cloned());
@@ -280,9 +280,9 @@ async fn scrubbed(world: &World, id: u64, shard: u32) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_segment_damaged_on_the_leader_is_backed_up_from_another_replica_and_repaired() {
-    let world = World::start(3, "").await;
-    let kept = tempfile::tempdir().unwrap();
-    let url = |name: &str| format!("file://{}", kept.path().join(name).display());
+    let world = TestCluster::start(3, "").await;
+    let backup_dir = tempfile::tempdir().unwrap();
+    let url = |name: &str| format!("file://{}", backup_dir.path().join(name).display());
     let mut shards = BTreeMap::new();
     for number in 0.. {
         let lines: Vec<String> = (0..200).map(|at| format!("line {number} {at}")).collect();
@@ -291,17 +291,17 @@ async fn a_segment_damaged_on_the_leader_is_backed_up_from_another_replica_and_r
             break;
         }
     }
-    done(&["backup", "run", &url("before"), "--node", &world.url(1)], &[]).await;
-    let leaders = world.led_shards().await;
+    run_ok(&["backup", "run", &url("before"), "--node", &world.url(1)], &[]).await;
+    let leaders = world.wait_for_leaders().await;
     let leader_of = |shard: u32| leaders.iter().find(|view| view.shard == shard).unwrap().leader.unwrap();
-    let mut harmed = Vec::new();
+    let mut damaged_files = Vec::new();
     for (at, shard) in shards.keys().copied().enumerate() {
         let leader = leader_of(shard);
         for id in 1..=3 {
             only_segment(&world, id, shard).await;
         }
         let file = only_segment(&world, leader, shard).await;
-        scrubbed(&world, leader, shard).await;
+        wait_for_scrub(&world, leader, shard).await;
         let whole = fs::read(&file).unwrap();
         if at == 0 {
             flip_a_bit(&file);
@@ -309,15 +309,15 @@ async fn a_segment_damaged_on_the_leader_is_backed_up_from_another_replica_and_r
             fs::OpenOptions::new().write(true).open(&file).unwrap().set_len(100).unwrap();
         }
         // The first backup runs on the shard's leader, the second on a follower.
-        let asked = if at == 0 { leader } else { leader % 3 + 1 };
+        let request = if at == 0 { leader } else { leader % 3 + 1 };
         let name = format!("after {at}");
-        let made = done(&["backup", "run", &url(&name), "--node", &world.url(asked)], &[]).await;
+        let made = run_ok(&["backup", "run", &url(&name), "--node", &world.url(request)], &[]).await;
         assert!(made.contains("; 1 read from other replicas"), "{made}");
-        assert!(done(&["backup", "verify", &url(&name)], &[]).await.contains("is intact"));
-        harmed.push((file, whole));
+        assert!(run_ok(&["backup", "verify", &url(&name)], &[]).await.contains("is intact"));
+        damaged_files.push((file, whole));
     }
-    for (file, whole) in harmed {
-        wait_until("the leader's segment is repaired", SOON, || async {
+    for (file, whole) in damaged_files {
+        wait_until("the leader's segment is repaired", WAIT_TIMEOUT, || async {
             if fs::read(&file).unwrap() == whole { Ok(()) } else { Err(file.display().to_string()) }
         })
         .await;
@@ -326,24 +326,24 @@ async fn a_segment_damaged_on_the_leader_is_backed_up_from_another_replica_and_r
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_segment_without_another_replica_fails_the_backup_with_its_offsets() {
-    let mut world = World::prepare_single(1);
+    let mut world = TestCluster::prepare_single(1);
     world.start_all().await;
-    let kept = tempfile::tempdir().unwrap();
-    let url = |name: &str| format!("file://{}", kept.path().join(name).display());
+    let backup_dir = tempfile::tempdir().unwrap();
+    let url = |name: &str| format!("file://{}", backup_dir.path().join(name).display());
     world.store(1, r#"{service_name="one"}"#, &["a".to_owned(), "b".to_owned()]).await;
     let node = world.url(1);
-    done(&["backup", "run", &url("before"), "--node", &node], &[]).await;
-    scrubbed(&world, 1, 0).await;
+    run_ok(&["backup", "run", &url("before"), "--node", &node], &[]).await;
+    wait_for_scrub(&world, 1, 0).await;
     flip_a_bit(&only_segment(&world, 1, 0).await);
-    let said = failed(&["backup", "run", &url("after"), "--node", &node], &[]).await;
-    assert!(said.contains("cannot back up shard-0: offsets 0 to 1 on node 1"), "{said}");
-    assert!(said.contains("no other node has a replica"), "{said}");
+    let output_text = run_failing(&["backup", "run", &url("after"), "--node", &node], &[]).await;
+    assert!(output_text.contains("cannot back up shard-0: offsets 0 to 1 on node 1"), "{output_text}");
+    assert!(output_text.contains("no other node has a replica"), "{output_text}");
 }
 
 /// Serves a directory over S3 until the test ends. Returns the environment variables that point to the server.
-async fn s3_server(folder: &Path) -> Vec<(String, String)> {
-    fs::create_dir(folder.join(BUCKET)).unwrap();
-    let mut service = S3ServiceBuilder::new(s3s_fs::FileSystem::new(folder).unwrap());
+async fn s3_server(dir: &Path) -> Vec<(String, String)> {
+    fs::create_dir(dir.join(BUCKET)).unwrap();
+    let mut service = S3ServiceBuilder::new(s3s_fs::FileSystem::new(dir).unwrap());
     service.set_auth(SimpleAuth::from_single("a-key", "a-secret"));
     let service = service.build();
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -366,20 +366,20 @@ async fn s3_server(folder: &Path) -> Vec<(String, String)> {
 }
 
 /// Returns pseudo-random lines that barely compress.
-fn noise(lines: usize, bytes: usize) -> Vec<String> {
+fn incompressible_lines(lines: usize, bytes: usize) -> Vec<String> {
     let mut state = 7_u64;
-    let mut letter = || {
+    let mut character = || {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         char::from(b'0' + u8::try_from(state >> 58).unwrap())
     };
-    (0..lines).map(|_| (0..bytes).map(|_| letter()).collect()).collect()
+    (0..lines).map(|_| (0..bytes).map(|_| character()).collect()).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_multipart_backup_to_s3_restores_into_three_nodes() {
-    let kept = tempfile::tempdir().unwrap();
-    let variables = s3_server(kept.path()).await;
-    let mut world = World::prepare(3, "");
+    let backup_dir = tempfile::tempdir().unwrap();
+    let variables = s3_server(backup_dir.path()).await;
+    let mut world = TestCluster::prepare(3, "");
     // Only the node that runs the backup has the credentials.
     let environment = variables.iter().map(|(name, value)| format!("{name}={value}").into());
     world.cluster.node(1).wrapper = std::iter::once("env".into()).chain(environment).collect();
@@ -387,40 +387,40 @@ async fn a_multipart_backup_to_s3_restores_into_three_nodes() {
     let url = format!("s3://{BUCKET}/some/prefix");
     let node = world.url(1);
     // Store more than fits in one part of a multipart upload.
-    for lines in noise(72, 200 << 10).chunks(24) {
+    for lines in incompressible_lines(72, 200 << 10).chunks(24) {
         world.store(1, r#"{service_name="noise"}"#, lines).await;
     }
     let producers = Producers::start(&world.cluster, Load::light());
-    producers.all_progress(SOON).await;
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
     let acknowledged = producers.acknowledged();
-    done(&["backup", "run", &url, "--node", &node], &[]).await;
+    run_ok(&["backup", "run", &url, "--node", &node], &[]).await;
     let produced = producers.stop().await;
-    let again = done(&["backup", "run", &url, "--node", &node], &[]).await;
+    let again = run_ok(&["backup", "run", &url, "--node", &node], &[]).await;
     assert!(uploaded_and_reused(&again).1 > 0, "{again}");
-    let listed = done(&["backup", "list", &url], &variables).await;
+    let listed = run_ok(&["backup", "list", &url], &variables).await;
     assert!(listed.starts_with("BACKUP") && listed.lines().count() == 3, "{listed}");
     let first = listed.lines().nth(1).unwrap().split(' ').next().unwrap();
-    assert!(done(&["backup", "verify", &url, "--backup", first], &variables).await.contains("is intact"));
+    assert!(run_ok(&["backup", "verify", &url, "--backup", first], &variables).await.contains("is intact"));
 
-    let target = World::start(3, "").await;
-    done(&["restore", "--from", &url, "--backup", first, "--to", &target.url(3)], &variables).await;
-    target.verify(&produced.by_then(acknowledged)).await;
+    let target = TestCluster::start(3, "").await;
+    run_ok(&["restore", "--from", &url, "--backup", first, "--to", &target.url(3)], &variables).await;
+    target.verify(&produced.with_acknowledged(acknowledged)).await;
     assert_eq!(records_of(&target, "noise").await, records_of(&world, "noise").await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scheduled_backups_keep_the_newest_and_continue_after_a_leader_change() {
-    let kept = tempfile::tempdir().unwrap();
-    let mut world = World::prepare(3, "");
-    let mut cluster = fs::OpenOptions::new().append(true).open(world.folder.path().join("cluster.toml")).unwrap();
-    writeln!(cluster, "\n[backup]\nurl = \"file://{}\"\nevery = \"2s\"\nkeep = 2", kept.path().display()).unwrap();
+    let backup_dir = tempfile::tempdir().unwrap();
+    let mut world = TestCluster::prepare(3, "");
+    let mut cluster = fs::OpenOptions::new().append(true).open(world.dir.path().join("cluster.toml")).unwrap();
+    writeln!(cluster, "\n[backup]\nurl = \"file://{}\"\nevery = \"2s\"\nkeep = 2", backup_dir.path().display()).unwrap();
     drop(cluster);
     world.start_all().await;
     world.store(1, r#"{service_name="one"}"#, &["kept".to_owned()]).await;
     let retired = |least: usize| {
-        let folder = kept.path().to_owned();
-        wait_until("old backups are retired", SOON, move || {
-            let (live, retired) = (files(&folder.join("backups"), ".json"), files(&folder.join("retired"), ".json"));
+        let dir = backup_dir.path().to_owned();
+        wait_until("old backups are retired", WAIT_TIMEOUT, move || {
+            let (live, retired) = (files(&dir.join("backups"), ".json"), files(&dir.join("retired"), ".json"));
             let seen = format!("{} live, {} retired", live.len(), retired.len());
             async move { if retired.len() >= least && live.len() <= 3 { Ok(()) } else { Err(seen) } }
         })
@@ -434,18 +434,18 @@ async fn scheduled_backups_keep_the_newest_and_continue_after_a_leader_change() 
         }
     }
     let leader = leader.expect("a node reports the time of the last backup");
-    let status = done(&["status", "--node", &world.url(leader)], &[]).await;
+    let status = run_ok(&["status", "--node", &world.url(leader)], &[]).await;
     assert!(status.contains("scheduled to file://"), "{status}");
     world.cluster.node(leader).kill().unwrap();
     // Wait for two more, because the killed node may have retired one.
-    retired(files(&kept.path().join("retired"), ".json").len() + 2).await;
-    let url = format!("file://{}", kept.path().display());
-    assert!(done(&["backup", "verify", &url], &[]).await.contains("is intact: 1 segment, 1 record"));
+    retired(files(&backup_dir.path().join("retired"), ".json").len() + 2).await;
+    let url = format!("file://{}", backup_dir.path().display());
+    assert!(run_ok(&["backup", "verify", &url], &[]).await.contains("is intact: 1 segment, 1 record"));
 }
 
 /// Runs a command against a secured node with its admin certificate, or with a token. Returns whether it succeeded, and its output.
-async fn secured(world: &World, token: &str, arguments: &[&str]) -> (bool, String) {
-    let file = |name: &str| world.folder.path().join("tls").join(name).display().to_string();
+async fn run_secured(world: &TestCluster, token: &str, arguments: &[&str]) -> (bool, String) {
+    let file = |name: &str| world.dir.path().join("tls").join(name).display().to_string();
     let variables = [
         ("MILLPOND_URL", world.url(1)),
         ("MILLPOND_TOKEN", token.trim().to_owned()),
@@ -457,14 +457,14 @@ async fn secured(world: &World, token: &str, arguments: &[&str]) -> (bool, Strin
     (output.status.success(), text)
 }
 
-async fn as_admin(world: &World, arguments: &[&str]) -> String {
-    let (succeeded, text) = secured(world, "", arguments).await;
+async fn as_admin(world: &TestCluster, arguments: &[&str]) -> String {
+    let (succeeded, text) = run_secured(world, "", arguments).await;
     assert!(succeeded, "{arguments:?}: {text}");
     text
 }
 
-async fn audited(world: &World, words: &str) {
-    wait_until(words, SOON, async || {
+async fn wait_for_audit_record(world: &TestCluster, words: &str) {
+    wait_until(words, WAIT_TIMEOUT, async || {
         let audit = as_admin(world, &["query", r#"{service_name="millpond-audit"}"#, "--tenant", "audit"]).await;
         if audit.contains(words) { Ok(()) } else { Err(audit) }
     })
@@ -473,9 +473,9 @@ async fn audited(world: &World, words: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_secured_cluster_is_restored_with_its_limits_and_with_its_tokens_only_on_request() {
-    let (mut old, mut new) = (World::secure(1), World::secure(1));
+    let (mut old, mut new) = (TestCluster::prepare_secure(1), TestCluster::prepare_secure(1));
     tokio::join!(old.start_all(), new.start_all());
-    let (url, to) = (format!("file://{}", old.folder.path().join("backups").display()), new.url(1));
+    let (url, to) = (format!("file://{}", old.dir.path().join("backups").display()), new.url(1));
     let restore = |more: &[&'static str]| [&["restore", "--from", &url, "--to", &to], more].concat();
     let reader = as_admin(&old, &["token", "create", "reader", "--role", "read", "--tenant", "acme"]).await;
     let namesake = as_admin(&old, &["token", "create", "taken", "--role", "admin"]).await;
@@ -490,38 +490,38 @@ async fn a_secured_cluster_is_restored_with_its_limits_and_with_its_tokens_only_
     // The new cluster has audit records of its own before the restore.
     let bound = as_admin(&new, &["token", "create", "taken", "--role", "admin", "--tenant", "acme"]).await;
     as_admin(&new, &["tenant", "set", "acme", "--retention", "1d"]).await;
-    audited(&new, "/api/v1/tenants").await;
-    let (succeeded, said) = secured(&new, "", &restore(&[])).await;
-    assert!(!succeeded && said.contains("a different retention in this cluster than in the backup: acme"), "{said}");
+    wait_for_audit_record(&new, "/api/v1/tenants").await;
+    let (succeeded, output_text) = run_secured(&new, "", &restore(&[])).await;
+    assert!(!succeeded && output_text.contains("a different retention in this cluster than in the backup: acme"), "{output_text}");
     as_admin(&new, &["tenant", "clear", "acme"]).await;
-    let (succeeded, said) = secured(&new, &bound, &restore(&["--tokens"])).await;
-    assert!(!succeeded && said.contains("403"), "an admin of one tenant must not restore: {said}");
+    let (succeeded, output_text) = run_secured(&new, &bound, &restore(&["--tokens"])).await;
+    assert!(!succeeded && output_text.contains("403"), "an admin of one tenant must not restore: {output_text}");
 
-    let said = as_admin(&new, &restore(&[])).await;
-    assert!(said.contains("limits of 1 tenant: acme") && said.contains("skipped 2 tokens (reader, taken)"), "{said}");
+    let output_text = as_admin(&new, &restore(&[])).await;
+    assert!(output_text.contains("limits of 1 tenant: acme") && output_text.contains("skipped 2 tokens (reader, taken)"), "{output_text}");
     assert_eq!(as_admin(&new, &["tenant", "list"]).await, as_admin(&old, &["tenant", "list"]).await);
     let query = ["query", r#"{app="shop"}"#, "--raw", "--tenant", "acme"];
     let found = as_admin(&new, &query).await;
     assert!(found.contains("recent") && !found.contains("too old"), "{found}");
-    assert!(!secured(&new, &reader, &query).await.0);
+    assert!(!run_secured(&new, &reader, &query).await.0);
 
-    let said = as_admin(&new, &restore(&["--tokens"])).await;
-    assert!(said.contains("restored 1 token: reader") && said.contains("skipped token taken"), "{said}");
-    assert!(secured(&new, &reader, &query).await.1.contains("recent"));
-    assert!(!secured(&new, &namesake, &query).await.0);
+    let output_text = as_admin(&new, &restore(&["--tokens"])).await;
+    assert!(output_text.contains("restored 1 token: reader") && output_text.contains("skipped token taken"), "{output_text}");
+    assert!(run_secured(&new, &reader, &query).await.1.contains("recent"));
+    assert!(!run_secured(&new, &namesake, &query).await.0);
     as_admin(&new, &["token", "revoke", "reader"]).await;
     as_admin(&new, &restore(&["--tokens"])).await;
-    assert!(!secured(&new, &reader, &query).await.0, "a repeated restore must not undo a revocation");
+    assert!(!run_secured(&new, &reader, &query).await.0, "a repeated restore must not undo a revocation");
     for words in [": started", "set limits for acme", ": stored all ", "restored tokens: reader", "/api/v1/restore"] {
-        audited(&new, words).await;
+        wait_for_audit_record(&new, words).await;
     }
 
     // Rewrite the manifest as an earlier build would have written it.
-    let file = one(&old.folder.path().join("backups/backups"), ".json");
-    let manifest = Manifest::decode(file.file_stem().unwrap().to_str().unwrap(), &fs::read(&file).unwrap()).unwrap();
+    let file = only_file(&old.dir.path().join("backups/backups"), ".json");
+    let manifest = BackupManifest::decode(file.file_stem().unwrap().to_str().unwrap(), &fs::read(&file).unwrap()).unwrap();
     fs::write(&file, manifest.encode()).unwrap();
-    let said = as_admin(&new, &restore(&["--tokens"])).await;
-    assert!(said.contains("did not save tokens or tenant limits"), "{said}");
-    let (succeeded, said) = secured(&old, "", &["restore", "--from", &url, "--to", &old.url(1)]).await;
-    assert!(!succeeded && said.contains("already has records"), "{said}");
+    let output_text = as_admin(&new, &restore(&["--tokens"])).await;
+    assert!(output_text.contains("did not save tokens or tenant limits"), "{output_text}");
+    let (succeeded, output_text) = run_secured(&old, "", &["restore", "--from", &url, "--to", &old.url(1)]).await;
+    assert!(!succeeded && output_text.contains("already has records"), "{output_text}");
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::StatusCode;
 use millpond::limits::HEADER_TIMEOUT;
-use millpond_client::http::{Answer, StreamBody, encode};
+use millpond_client::http::{HttpResponse, StreamBody, encode};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-use crate::harness::{World, now};
+use crate::harness::{TestCluster, now};
 
 const PUSH: &str = "/loki/api/v1/push";
 const RECORDS: &str = "/api/v1/records";
@@ -20,7 +20,7 @@ const PROTOBUF: &str = "application/x-protobuf";
 const NDJSON: &str = "application/x-ndjson";
 
 /// Sends raw bytes, and returns everything that the node sends before it closes the connection.
-async fn raw(world: &World, bytes: &[u8], within: Duration) -> String {
+async fn send_raw(world: &TestCluster, bytes: &[u8], within: Duration) -> String {
     let address = world.url(1).replace("http://", "");
     let mut socket = TcpStream::connect(address).await.unwrap();
     // The node may respond and close the connection before it has read the whole request.
@@ -40,7 +40,7 @@ fn status_of(answer: &str) -> u16 {
     code.unwrap_or_else(|| panic!("no status in {answer:?}"))
 }
 
-fn expect(name: &str, answer: &Answer, status: u16) {
+fn assert_status(name: &str, answer: &HttpResponse, status: u16) {
     assert_eq!(answer.status.as_u16(), status, "{name}: {}", answer.text());
 }
 
@@ -57,7 +57,7 @@ fn json_push(line: &str, timestamp: i64) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn malformed_bodies_get_400_and_store_nothing() {
-    let world = World::start(1, "").await;
+    let world = TestCluster::start(1, "").await;
     let deep = format!("{}1{}", "[".repeat(100_000), "]".repeat(100_000));
     let cases: [(&str, &str, &str, Bytes); 9] = [
         ("json cut off", JSON, "", r#"{"streams":[{"stream":{"a":"b"},"values":[["1","x"]"#.into()),
@@ -76,7 +76,7 @@ async fn malformed_bodies_get_400_and_store_nothing() {
             headers.push(("content-encoding", encoding));
         }
         let answer = world.post_with(1, PUSH, &headers, body).await;
-        expect(name, &answer, 400);
+        assert_status(name, &answer, 400);
         assert!(!answer.text().is_empty(), "{name}: the response must explain the error");
     }
     assert_eq!(world.query(1, r#"{service_name=~".+"}"#).await, Vec::<String>::new());
@@ -84,27 +84,27 @@ async fn malformed_bodies_get_400_and_store_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oversized_bodies_get_413_before_and_after_decompression() {
-    let world = World::start(1, "").await;
-    let head = format!("POST {PUSH} HTTP/1.1\r\nhost: localhost\r\ncontent-type: {JSON}\r\nconnection: close\r\n");
+    let world = TestCluster::start(1, "").await;
+    let header = format!("POST {PUSH} HTTP/1.1\r\nhost: localhost\r\ncontent-type: {JSON}\r\nconnection: close\r\n");
     let declared =
-        raw(&world, format!("{head}content-length: {}\r\n\r\n", 17 << 20).as_bytes(), Duration::from_secs(20)).await;
+        send_raw(&world, format!("{header}content-length: {}\r\n\r\n", 17 << 20).as_bytes(), Duration::from_secs(20)).await;
     assert_eq!(status_of(&declared), 413, "declared: {declared}");
-    let mut chunked = format!("{head}transfer-encoding: chunked\r\n\r\n").into_bytes();
+    let mut chunked = format!("{header}transfer-encoding: chunked\r\n\r\n").into_bytes();
     for _ in 0..17 {
         chunked.extend_from_slice(b"100000\r\n");
         chunked.resize(chunked.len() + (1 << 20), b'x');
         chunked.extend_from_slice(b"\r\n");
     }
     chunked.extend_from_slice(b"0\r\n\r\n");
-    let grown = raw(&world, &chunked, Duration::from_secs(20)).await;
+    let grown = send_raw(&world, &chunked, Duration::from_secs(20)).await;
     assert_eq!(status_of(&grown), 413, "chunked: {grown}");
 
     let bomb = gzip(&vec![b' '; 80 << 20]);
     let headers = [("content-type", JSON), ("content-encoding", "gzip")];
-    expect("gzip bomb", &world.post_with(1, PUSH, &headers, bomb).await, 413);
+    assert_status("gzip bomb", &world.post_with(1, PUSH, &headers, bomb).await, 413);
     let bomb = zstd::encode_all(&vec![b' '; 80 << 20][..], 3).unwrap();
     let headers = [("content-type", JSON), ("content-encoding", "zstd")];
-    expect("zstd bomb", &world.post_with(1, PUSH, &headers, bomb).await, 413);
+    assert_status("zstd bomb", &world.post_with(1, PUSH, &headers, bomb).await, 413);
     // A Snappy block that declares a length over the limit and has no data.
     let promise = [0xff, 0xff, 0xff, 0xff, 0x0f];
     let status = world.post(1, PUSH, PROTOBUF, promise.to_vec()).await.status;
@@ -113,29 +113,29 @@ async fn oversized_bodies_get_413_before_and_after_decompression() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_request_lines_and_headers_get_the_right_status() {
-    let world = World::start(1, "").await;
+    let world = TestCluster::start(1, "").await;
     let body = json_push("x", now());
-    expect("unknown path", &world.get(1, "/loki/api/v2/nothing").await, 404);
-    expect("wrong method", &world.get(1, PUSH).await, 405);
+    assert_status("unknown path", &world.get(1, "/loki/api/v2/nothing").await, 404);
+    assert_status("wrong method", &world.get(1, PUSH).await, 405);
     let answer = world.post_with(1, PUSH, &[("content-type", JSON), ("content-encoding", "br")], body.clone()).await;
-    expect("unknown encoding", &answer, 415);
-    expect("wrong content type", &world.post(1, RECORDS, "image/png", "{}").await, 415);
-    expect("no content type", &world.post_with(1, PUSH, &[], body).await, 400);
+    assert_status("unknown encoding", &answer, 415);
+    assert_status("wrong content type", &world.post(1, RECORDS, "image/png", "{}").await, 415);
+    assert_status("no content type", &world.post_with(1, PUSH, &[], body).await, 400);
     let within = Duration::from_secs(20);
     let uri = format!("GET /{} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n", "x".repeat(40 << 10));
-    assert_eq!(status_of(&raw(&world, uri.as_bytes(), within).await), 414);
+    assert_eq!(status_of(&send_raw(&world, uri.as_bytes(), within).await), 414);
     let header = format!(
         "GET /ready HTTP/1.1\r\nhost: localhost\r\nx-much: {}\r\nconnection: close\r\n\r\n",
         "x".repeat(80 << 10)
     );
-    assert_eq!(status_of(&raw(&world, header.as_bytes(), within).await), 431);
-    assert_eq!(status_of(&raw(&world, b"NONSENSE\r\n\r\n", within).await), 400);
+    assert_eq!(status_of(&send_raw(&world, header.as_bytes(), within).await), 431);
+    assert_eq!(status_of(&send_raw(&world, b"NONSENSE\r\n\r\n", within).await), 400);
     assert!(world.get(1, "/ready").await.status.is_success());
 }
 
 /// Sends two requests over one connection, and idles past the header timeout after each. The node must neither send anything nor close the
 /// connection meanwhile.
-async fn ask_twice(world: &World) {
+async fn request_twice_with_idle_gap(world: &TestCluster) {
     let mut socket = TcpStream::connect(world.url(1).replace("http://", "")).await.unwrap();
     let mut answer = vec![0; 4_096];
     for _ in 0..2 {
@@ -149,14 +149,14 @@ async fn ask_twice(world: &World) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_headers_and_bodies_get_408_but_idle_connections_stay_open() {
-    let world = World::start(1, "").await;
+    let world = TestCluster::start(1, "").await;
     let began = Instant::now();
     let body =
         format!("POST {PUSH} HTTP/1.1\r\nhost: localhost\r\ncontent-type: {JSON}\r\ncontent-length: 100\r\n\r\n{{");
     let (headers, body, ()) = tokio::join!(
-        raw(&world, b"POST /loki/api/v1/push HTTP/1.1\r\nhost: localhost\r\n", Duration::from_secs(25)),
-        raw(&world, body.as_bytes(), Duration::from_secs(60)),
-        ask_twice(&world),
+        send_raw(&world, b"POST /loki/api/v1/push HTTP/1.1\r\nhost: localhost\r\n", Duration::from_secs(25)),
+        send_raw(&world, body.as_bytes(), Duration::from_secs(60)),
+        request_twice_with_idle_gap(&world),
     );
     assert_eq!(status_of(&headers), 408, "headers: {headers}");
     assert_eq!(status_of(&body), 408, "body: {body}");
@@ -165,7 +165,7 @@ async fn slow_headers_and_bodies_get_408_but_idle_connections_stay_open() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partly_invalid_push_gets_400_and_stores_the_valid_records() {
-    let world = World::start(1, "").await;
+    let world = TestCluster::start(1, "").await;
     let mut stream = StreamBody::new(r#"{service_name="partly"}"#);
     stream.push(now(), "good before", []);
     stream.push(now(), &"x".repeat((256 << 10) + 1), []);
@@ -177,19 +177,19 @@ async fn a_partly_invalid_push_gets_400_and_stores_the_valid_records() {
     let mut long = StreamBody::new(format!(r#"{{service_name="{}"}}"#, "x".repeat(3_000)));
     long.push(now(), "too long a label", []);
     let answer = world.post(1, PUSH, PROTOBUF, encode([&stream, &many, &long])).await;
-    expect("partly invalid", &answer, 400);
+    assert_status("partly invalid", &answer, 400);
     assert_eq!(world.query(1, r#"{service_name="partly"}"#).await, ["good before", "good after"]);
     assert_eq!(world.query(1, r#"{l0="v"}"#).await, Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_native_batch_is_atomic_unless_partial_is_set() {
-    let world = World::start(1, "").await;
+    let world = TestCluster::start(1, "").await;
     let line =
         |text: &str| format!(r#"{{"timestamp":{},"line":"{text}","labels":{{"service_name":"native"}}}}"#, now());
     let body = format!("{}\n{{\"timestamp\":\n{}\n", line("one"), line("two"));
     let answer = world.post(1, RECORDS, NDJSON, body.clone()).await;
-    expect("a bad line", &answer, 400);
+    assert_status("a bad line", &answer, 400);
     let refused: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
     assert_eq!(refused["refused"][0]["line"], 2, "{refused}");
     assert!(refused["refused"][0]["column"].is_u64(), "{refused}");
@@ -200,7 +200,7 @@ async fn a_native_batch_is_atomic_unless_partial_is_set() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idempotency_key_deduplicates_retries_and_rejects_a_different_body() {
-    let world = World::start(1, "").await;
+    let world = TestCluster::start(1, "").await;
     let body = |text: &str| {
         format!(r#"{{"timestamp":5,"line":"{text}","labels":{{"service_name":"keyed"}}}}"#)
             .replace('5', &now().to_string())
@@ -211,7 +211,7 @@ async fn an_idempotency_key_deduplicates_retries_and_rejects_a_different_body() 
         let answer = world.post_with(1, RECORDS, &headers, first.clone()).await;
         assert!(answer.status.is_success(), "{}: {}", answer.status, answer.text());
     }
-    expect("another body", &world.post_with(1, RECORDS, &headers, other).await, 422);
+    assert_status("another body", &world.post_with(1, RECORDS, &headers, other).await, 422);
     assert_eq!(world.query(1, r#"{service_name="keyed"}"#).await, ["one"]);
     // An identical push is a retry, but a repeated line within one push is not.
     let mut stream = StreamBody::new(r#"{service_name="again"}"#);
@@ -219,14 +219,14 @@ async fn an_idempotency_key_deduplicates_retries_and_rejects_a_different_body() 
     stream.push(now(), "repeated", []);
     let push = encode([&stream]);
     for _ in 0..3 {
-        expect("a retry", &world.post(1, PUSH, PROTOBUF, push.clone()).await, 204);
+        assert_status("a retry", &world.post(1, PUSH, PROTOBUF, push.clone()).await, 204);
     }
     assert_eq!(world.query(1, r#"{service_name="again"}"#).await, ["repeated", "repeated"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_queries_get_400_with_an_explanation() {
-    let world = World::start(1, "").await;
+    let world = TestCluster::start(1, "").await;
     let query = |query: &str, rest: &str| format!("/loki/api/v1/query_range?query={query}{rest}");
     let cases = [
         ("syntax", query("%7Ba%3D", "")),
@@ -240,7 +240,7 @@ async fn invalid_queries_get_400_with_an_explanation() {
     ];
     for (name, path) in cases {
         let answer = world.get(1, &path).await;
-        expect(name, &answer, 400);
+        assert_status(name, &answer, 400);
         assert!(!answer.text().is_empty(), "{name}");
     }
     let answer = world.get(1, &query("%7Ba%3D", "")).await;
@@ -250,7 +250,7 @@ async fn invalid_queries_get_400_with_an_explanation() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_minority_returns_503_within_two_seconds_and_retries_store_no_duplicates() {
-    let mut world = World::start(3, "").await;
+    let mut world = TestCluster::start(3, "").await;
     world.store(1, r#"{service_name="minority"}"#, &["before".to_owned()]).await;
     world.cluster.node(2).kill().unwrap();
     world.cluster.node(3).kill().unwrap();

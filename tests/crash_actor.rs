@@ -5,23 +5,23 @@ use std::time::Duration;
 use millpond_api::tree::{ActorReport, ActorState};
 use tokio::time::Instant;
 
-use crate::harness::{Load, Producers, SOON, World, wait_until};
+use crate::harness::{Load, Producers, WAIT_TIMEOUT, TestCluster, wait_until};
 
 /// Enough crashes to exhaust any restart budget.
 const CRASHES_MAX: usize = 100;
 /// The longest time that the other shards may take to acknowledge a write after a crash.
 const OTHERS_PAUSE_MAX: Duration = Duration::from_secs(2);
 
-async fn crash(world: &World, id: u64, actor: &str) -> bool {
+async fn crash(world: &TestCluster, id: u64, actor: &str) -> bool {
     world.command(&["crash", actor, "--node", &world.url(id)]).await.status.success()
 }
 
-async fn actor(world: &World, id: u64, name: &str) -> ActorReport {
+async fn actor(world: &TestCluster, id: u64, name: &str) -> ActorReport {
     world.actors(id).await.into_iter().find(|actor| actor.name == name).unwrap_or_else(|| panic!("no actor {name}"))
 }
 
 /// Returns the name of the first actor of a kind, ignoring the metadata group.
-async fn of_kind(world: &World, id: u64, kind: &str) -> String {
+async fn first_actor_of_kind(world: &TestCluster, id: u64, kind: &str) -> String {
     let actors = world.actors(id).await;
     let actors = actors.into_iter().filter(|actor| actor.kind == kind && !actor.name.starts_with("metadata"));
     let mut names: Vec<String> = actors.map(|actor| actor.name).collect();
@@ -31,28 +31,28 @@ async fn of_kind(world: &World, id: u64, kind: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_crashed_actor_is_restarted_and_loses_nothing() {
-    let world = World::start(3, "fault_injection = true\n").await;
+    let world = TestCluster::start(3, "fault_injection = true\n").await;
     let producers = Producers::start(&world.cluster, Load::light());
-    producers.all_progress(SOON).await;
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
     for kind in ["replica", "sealer", "ingester", "peer-link"] {
-        let name = of_kind(&world, 1, kind).await;
+        let name = first_actor_of_kind(&world, 1, kind).await;
         let before = actor(&world, 1, &name).await.restarts;
         let began = Instant::now();
         let acknowledged = producers.acknowledged();
         assert!(crash(&world, 1, &name).await, "crash {name}");
         wait_until("most producers make progress", OTHERS_PAUSE_MAX, || async {
             let now = producers.acknowledged();
-            let went_on = now.iter().zip(&acknowledged).filter(|(now, before)| now > before).count();
-            if went_on * 2 > now.len() { Ok(()) } else { Err(format!("{went_on} after {:?}", began.elapsed())) }
+            let progressed = now.iter().zip(&acknowledged).filter(|(now, before)| now > before).count();
+            if progressed * 2 > now.len() { Ok(()) } else { Err(format!("{progressed} after {:?}", began.elapsed())) }
         })
         .await;
-        wait_until("the tree shows the restart", SOON, || async {
+        wait_until("the tree shows the restart", WAIT_TIMEOUT, || async {
             let seen = actor(&world, 1, &name).await;
             let restarted = seen.restarts > before && seen.state == ActorState::Running && seen.last_reason.is_some();
             if restarted { Ok(()) } else { Err(format!("{seen:?}")) }
         })
         .await;
-        producers.all_progress(SOON).await;
+        producers.wait_for_progress(WAIT_TIMEOUT).await;
     }
     let produced = producers.stop().await;
     world.verify(&produced).await;
@@ -60,10 +60,10 @@ async fn a_crashed_actor_is_restarted_and_loses_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_exhausts_its_restart_budget_is_shown_as_down_and_others_keep_running() {
-    let world = World::start(3, "fault_injection = true\n").await;
+    let world = TestCluster::start(3, "fault_injection = true\n").await;
     let producers = Producers::start(&world.cluster, Load::light());
-    producers.all_progress(SOON).await;
-    let name = of_kind(&world, 1, "replica").await;
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
+    let name = first_actor_of_kind(&world, 1, "replica").await;
     let shard = name.split('/').next().unwrap().to_owned();
     let of_shard = |actor: &ActorReport| actor.name.split('/').next() == Some(shard.as_str());
     let mut down = false;
@@ -78,7 +78,7 @@ async fn a_replica_that_exhausts_its_restart_budget_is_shown_as_down_and_others_
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert!(down, "{shard} must be shown as down once its restart budget is exhausted");
-    producers.all_progress(SOON).await;
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
     let others = world.actors(1).await;
     let others = others.iter().filter(|actor| actor.kind == "replica" && !of_shard(actor));
     assert!(others.clone().count() > 0 && others.clone().all(|actor| actor.state == ActorState::Running));

@@ -7,23 +7,23 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use hyper::StatusCode;
-use millpond_actors::testbed::observe::Source;
-use millpond_client::http::{Outcome, StreamBody, encode};
+use millpond_actors::testbed::observe::ReadSource;
+use millpond_client::http::{PushOutcome, StreamBody, encode};
 
-use crate::harness::{SOON, World, files, metric, now, wait_until};
+use crate::harness::{WAIT_TIMEOUT, TestCluster, files, metric, now, wait_until};
 
 /// Limits the head size, so that records are sealed during a test.
 const SEAL_EARLY: &str = "\n[limits]\nhead_bytes_max = \"1 MiB\"\n";
 /// The exit code for a damaged data directory.
-const DAMAGED: i32 = 76;
+const EXIT_DAMAGED: i32 = 76;
 const LABELS: &str = r#"{service_name="damage"}"#;
 
-fn numbered(count: u64) -> Vec<String> {
+fn numbered_lines(count: u64) -> Vec<String> {
     (0..count).map(|number| format!("record {number} {}", now() % 9_973)).collect()
 }
 
 /// Returns the most recently written WAL file, and the position after its last non-zero byte.
-fn log_end(data: &Path) -> (PathBuf, u64) {
+fn wal_end(data: &Path) -> (PathBuf, u64) {
     let ends = files(&data.join("wal"), ".seg").into_iter().filter_map(|path| {
         let bytes = fs::read(&path).unwrap();
         let end = bytes.iter().rposition(|byte| *byte != 0)? as u64 + 1;
@@ -43,46 +43,46 @@ fn flip_bit(path: &Path, at: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_torn_wal_tail_is_truncated_without_losing_acknowledged_records() {
-    let mut world = World::start(1, "").await;
-    let lines = numbered(500);
+    let mut world = TestCluster::start(1, "").await;
+    let lines = numbered_lines(500);
     let shards = world.store(1, LABELS, &lines).await;
     world.cluster.node(1).kill().unwrap();
-    let (path, end) = log_end(&world.cluster.node(1).data);
+    let (path, end) = wal_end(&world.cluster.node(1).data);
     let torn: Vec<u8> = (0..3_000_u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
     OpenOptions::new().write(true).open(path).unwrap().write_all_at(&torn, end).unwrap();
     world.start_all().await;
-    assert_eq!(world.shard_lines(1, shards[0], Source::Local).await.unwrap(), lines);
+    assert_eq!(world.shard_lines(1, shards[0], ReadSource::Local).await.unwrap(), lines);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wal_with_corrupt_synced_data_stops_the_node_and_is_named_in_the_error() {
-    let mut world = World::start(1, "").await;
+    let mut world = TestCluster::start(1, "").await;
     for _ in 0..20 {
-        world.store(1, LABELS, &numbered(200)).await;
+        world.store(1, LABELS, &numbered_lines(200)).await;
     }
     let node = world.cluster.node(1);
     node.kill().unwrap();
-    let (path, end) = log_end(&node.data);
+    let (path, end) = wal_end(&node.data);
     flip_bit(&path, end / 2);
     node.start().unwrap();
-    let status = node.exit(SOON).await.unwrap();
+    let status = node.exit(WAIT_TIMEOUT).await.unwrap();
     let log = node.log_tail();
-    assert_eq!(status.code(), Some(DAMAGED), "{log}");
+    assert_eq!(status.code(), Some(EXIT_DAMAGED), "{log}");
     assert!(log.contains(path.file_name().unwrap().to_str().unwrap()), "the error must name the file: {log}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flipped_bit_in_a_segment_is_never_served() {
-    let mut world = World::start(3, SEAL_EARLY).await;
+    let mut world = TestCluster::start(3, SEAL_EARLY).await;
     let mut lines = Vec::new();
     let mut shards = Vec::new();
     for _ in 0..40 {
-        let some = numbered(2_000);
+        let some = numbered_lines(2_000);
         shards = world.store(1, LABELS, &some).await;
         lines.extend(some);
     }
     let data = world.cluster.node(2).data.clone();
-    are_sealed(&data, shards[0], 1).await;
+    wait_for_segments(&data, shards[0], 1).await;
     world.cluster.node(2).kill().unwrap();
     for path in files(&data.join("shards"), ".blocks") {
         let len = path.metadata().unwrap().len();
@@ -91,20 +91,20 @@ async fn a_flipped_bit_in_a_segment_is_never_served() {
     world.start_all().await;
     let found = world.leader_lines(2, shards[0]).await;
     assert!(found == lines, "{} records of {}", found.len(), lines.len());
-    has_every_line_once(&world, 2, shards[0], &lines).await;
+    wait_for_local_lines(&world, 2, shards[0], &lines).await;
     let found = world.query(2, &format!("{LABELS} |= \"record 1999 \"")).await;
     assert_eq!(found.len(), 40);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damage_without_an_intact_replica_is_reported_with_its_offsets() {
-    let mut world = World::start(1, SEAL_EARLY).await;
+    let mut world = TestCluster::start(1, SEAL_EARLY).await;
     let mut shards = Vec::new();
     for _ in 0..40 {
-        shards = world.store(1, LABELS, &numbered(2_000)).await;
+        shards = world.store(1, LABELS, &numbered_lines(2_000)).await;
     }
     let data = world.cluster.node(1).data.clone();
-    are_sealed(&data, shards[0], 1).await;
+    wait_for_segments(&data, shards[0], 1).await;
     world.cluster.node(1).kill().unwrap();
     for path in files(&data.join("shards"), ".blocks") {
         flip_bit(&path, path.metadata().unwrap().len() / 2);
@@ -116,7 +116,7 @@ async fn damage_without_an_intact_replica_is_reported_with_its_offsets() {
 }
 
 /// Writes to one stream until its shard has been sealed several times, and waits until `node` has `segments` segments of it.
-async fn seal_some(world: &World, node: u64, segments: usize) -> (u32, Vec<String>) {
+async fn seal_some(world: &TestCluster, node: u64, segments: usize) -> (u32, Vec<String>) {
     let (mut lines, mut shard) = (Vec::new(), 0);
     for round in 0..120 {
         let some: Vec<String> = (0..2_000).map(|at| format!("record {round} {at} {}", now())).collect();
@@ -127,15 +127,15 @@ async fn seal_some(world: &World, node: u64, segments: usize) -> (u32, Vec<Strin
         }
     }
     let data = world.cluster.nodes.iter().find(|there| there.id == node).unwrap().data.clone();
-    are_sealed(&data, shard, segments).await;
+    wait_for_segments(&data, shard, segments).await;
     (shard, lines)
 }
 
 /// Waits until a node has `segments` segments of a shard and a later snapshot that lists them. A node that restarts before that snapshot
 /// would seal the segment again.
-async fn are_sealed(data: &Path, shard: u32, segments: usize) {
-    wait_until("the segments are sealed and listed in a snapshot", SOON, || async {
-        let (sealed, named) = (sealed(data, shard), files(&shard_folder(data, shard), ".redb"));
+async fn wait_for_segments(data: &Path, shard: u32, segments: usize) {
+    wait_until("the segments are sealed and listed in a snapshot", WAIT_TIMEOUT, || async {
+        let (sealed, named) = (sealed(data, shard), files(&shard_dir(data, shard), ".redb"));
         let newest = |paths: &[PathBuf]| paths.iter().filter_map(|path| path.metadata().ok()?.modified().ok()).max();
         let all_named = newest(&sealed) < newest(&named);
         if sealed.len() >= segments && all_named { Ok(()) } else { Err(format!("{sealed:?} {named:?}")) }
@@ -143,33 +143,33 @@ async fn are_sealed(data: &Path, shard: u32, segments: usize) {
     .await;
 }
 
-fn shard_folder(data: &Path, shard: u32) -> PathBuf {
+fn shard_dir(data: &Path, shard: u32) -> PathBuf {
     data.join("shards").join(shard.to_string())
 }
 
 fn sealed(data: &Path, shard: u32) -> Vec<PathBuf> {
-    files(&shard_folder(data, shard), ".blocks")
+    files(&shard_dir(data, shard), ".blocks")
 }
 
 const REPAIRED: &str = "millpond_repairs_total{outcome=\"repaired\"}";
 
-async fn repaired(world: &World, node: u64, files: u64) {
-    wait_until("the files are repaired", SOON, || async {
+async fn wait_for_repairs(world: &TestCluster, node: u64, files: u64) {
+    wait_until("the files are repaired", WAIT_TIMEOUT, || async {
         let done = metric(world, node, REPAIRED).await;
         if done >= files { Ok(()) } else { Err(format!("{done} of {files}")) }
     })
     .await;
     assert!(metric(world, node, "millpond_scrub_damaged_total").await >= files);
-    let log = fs::read_to_string(&world.cluster.nodes.iter().find(|there| there.id == node).unwrap().log).unwrap();
+    let log = fs::read_to_string(&world.cluster.nodes.iter().find(|there| there.id == node).unwrap().log_file).unwrap();
     for event in ["a file is damaged", "a damaged file was repaired"] {
         assert!(log.contains(event), "the log does not contain: {event}");
     }
 }
 
 /// Waits until a node's local replica returns exactly `lines`. Until then it may return a prefix of them or an error, but never other data.
-async fn has_every_line_once(world: &World, node: u64, shard: u32, lines: &[String]) {
-    wait_until("the node returns the records that were sent", SOON, || async {
-        match world.shard_lines(node, shard, Source::Local).await {
+async fn wait_for_local_lines(world: &TestCluster, node: u64, shard: u32, lines: &[String]) {
+    wait_until("the node returns the records that were sent", WAIT_TIMEOUT, || async {
+        match world.shard_lines(node, shard, ReadSource::Local).await {
             Ok(found) => {
                 assert!(lines.starts_with(&found), "{} records of {}", found.len(), lines.len());
                 if found.len() == lines.len() { Ok(()) } else { Err(format!("{} of {}", found.len(), lines.len())) }
@@ -182,61 +182,61 @@ async fn has_every_line_once(world: &World, node: u64, shard: u32, lines: &[Stri
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn files_damaged_on_a_running_node_are_repaired_when_read() {
-    let mut world = World::start(3, SEAL_EARLY).await;
+    let mut world = TestCluster::start(3, SEAL_EARLY).await;
     let (shard, lines) = seal_some(&world, 2, 2).await;
-    let harmed = sealed(&world.cluster.node(2).data, shard);
-    let before: Vec<Vec<u8>> = harmed.iter().map(|path| fs::read(path).unwrap()).collect();
-    flip_bit(&harmed[0], harmed[0].metadata().unwrap().len() / 2);
-    OpenOptions::new().write(true).open(&harmed[1]).unwrap().set_len(100).unwrap();
+    let damaged_files = sealed(&world.cluster.node(2).data, shard);
+    let before: Vec<Vec<u8>> = damaged_files.iter().map(|path| fs::read(path).unwrap()).collect();
+    flip_bit(&damaged_files[0], damaged_files[0].metadata().unwrap().len() / 2);
+    OpenOptions::new().write(true).open(&damaged_files[1]).unwrap().set_len(100).unwrap();
     // Reads return every record during the repair, whichever replica is the leader.
     let found = world.leader_lines(1, shard).await;
     assert!(found == lines, "{} records of {}", found.len(), lines.len());
-    has_every_line_once(&world, 2, shard, &lines).await;
-    repaired(&world, 2, 2).await;
-    let after: Vec<Vec<u8>> = harmed.iter().map(|path| fs::read(path).unwrap()).collect();
+    wait_for_local_lines(&world, 2, shard, &lines).await;
+    wait_for_repairs(&world, 2, 2).await;
+    let after: Vec<Vec<u8>> = damaged_files.iter().map(|path| fs::read(path).unwrap()).collect();
     assert!(before == after, "the repaired files must equal the originals");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn files_damaged_on_a_stopped_node_are_repaired_soon_after_it_starts() {
-    let mut world = World::start(3, SEAL_EARLY).await;
+    let mut world = TestCluster::start(3, SEAL_EARLY).await;
     let (shard, lines) = seal_some(&world, 2, 3).await;
     // The other nodes must not seal while node 2 is down. It would then fetch their snapshot, which replaces the files before the scrubber
     // checks them.
     [1, 3, 2].into_iter().for_each(|node| world.cluster.node(node).kill().unwrap());
     world.cluster.set_settings("").unwrap();
-    let harmed = sealed(&world.cluster.node(2).data, shard);
-    flip_bit(&harmed[0], harmed[0].metadata().unwrap().len() / 2);
-    OpenOptions::new().write(true).open(&harmed[1]).unwrap().set_len(4_000).unwrap();
-    fs::remove_file(&harmed[2]).unwrap();
+    let damaged_files = sealed(&world.cluster.node(2).data, shard);
+    flip_bit(&damaged_files[0], damaged_files[0].metadata().unwrap().len() / 2);
+    OpenOptions::new().write(true).open(&damaged_files[1]).unwrap().set_len(4_000).unwrap();
+    fs::remove_file(&damaged_files[2]).unwrap();
     world.start_all().await;
-    repaired(&world, 2, 3).await;
-    has_every_line_once(&world, 2, shard, &lines).await;
+    wait_for_repairs(&world, 2, 3).await;
+    wait_for_local_lines(&world, 2, shard, &lines).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_snapshot_on_a_stopped_node_is_replaced_even_if_the_others_have_advanced() {
-    for goes_on in [false, true] {
-        let mut world = World::start(3, SEAL_EARLY).await;
+    for others_advance in [false, true] {
+        let mut world = TestCluster::start(3, SEAL_EARLY).await;
         let (shard, mut lines) = seal_some(&world, 2, 2).await;
         world.cluster.node(2).kill().unwrap();
-        for path in files(&shard_folder(&world.cluster.node(2).data, shard), ".redb") {
+        for path in files(&shard_dir(&world.cluster.node(2).data, shard), ".redb") {
             let len = path.metadata().unwrap().len();
             (0..64).for_each(|at| flip_bit(&path, at * len / 64));
         }
-        if goes_on {
+        if others_advance {
             let more = sealed(&world.cluster.node(1).data, shard).len() + 1;
             lines.extend(seal_some(&world, 1, more).await.1);
         }
         world.start_all().await;
-        repaired(&world, 2, 1).await;
-        has_every_line_once(&world, 2, shard, &lines).await;
+        wait_for_repairs(&world, 2, 1).await;
+        wait_for_local_lines(&world, 2, shard, &lines).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_segment_without_another_replica_fails_only_the_reads_that_need_it() {
-    let mut world = World::start(1, SEAL_EARLY).await;
+    let mut world = TestCluster::start(1, SEAL_EARLY).await;
     let (shard, lines) = seal_some(&world, 1, 2).await;
     world.cluster.node(1).kill().unwrap();
     let first = sealed(&world.cluster.node(1).data, shard).remove(0);
@@ -248,8 +248,8 @@ async fn a_lost_segment_without_another_replica_fails_only_the_reads_that_need_i
     world.start_all().await;
     let lost = world.get(1, &format!("/api/v1/shards/{shard}/records?from=0&limit=10")).await;
     assert_eq!(lost.status, StatusCode::INTERNAL_SERVER_ERROR);
-    let told = format!("data_loss in shard-{shard}, offsets 0 to {to}, times ");
-    assert!(lost.text().contains(&told), "{}", lost.text());
+    let message = format!("data_loss in shard-{shard}, offsets 0 to {to}, times ");
+    assert!(lost.text().contains(&message), "{}", lost.text());
     let rest = world.get(1, &format!("/api/v1/shards/{shard}/records?from={}&limit=10", to + 1)).await;
     assert_eq!(rest.status, StatusCode::OK, "{}", rest.text());
     assert!(rest.text().contains(&lines[usize::try_from(to).unwrap() + 1]), "{}", rest.text());
@@ -269,7 +269,7 @@ fn small_disk(data: &Path, size: &str) -> Option<Vec<std::ffi::OsString>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs user namespaces, to mount a small disk"]
 async fn a_full_disk_rejects_writes_and_keeps_acknowledged_records() {
-    let mut world = World::prepare(1, "\n[limits]\nwal_segment_bytes = \"32 MiB\"\ndisk_refuse_percent = 100\n");
+    let mut world = TestCluster::prepare(1, "\n[limits]\nwal_segment_bytes = \"32 MiB\"\ndisk_refuse_percent = 100\n");
     let node = world.cluster.node(1);
     node.wrapper = small_disk(&node.data, "160m").expect("this host must allow `unshare --user --mount`");
     world.start_all().await;
@@ -284,34 +284,34 @@ async fn a_full_disk_rejects_writes_and_keeps_acknowledged_records() {
         let text: String = random.iter().map(|byte| char::from(b' ' + byte % 94)).collect();
         stream.push(now(), &format!("record {acknowledged} {}", &text[..200 << 10]), []);
         match world.client.push(&world.url(1), encode([&stream])).await {
-            Outcome::Stored { shards: touched } => shards = touched,
-            other @ (Outcome::Again { .. } | Outcome::Refused { .. }) => break other,
+            PushOutcome::Stored { shards: touched } => shards = touched,
+            other @ (PushOutcome::Retry { .. } | PushOutcome::Refused { .. }) => break other,
         }
         acknowledged += 1;
         assert!(acknowledged < 2_000, "the disk never became full");
     };
-    assert!(matches!(&refusal, Outcome::Again { reason, .. } if reason.starts_with("503")), "{refusal:?}");
+    assert!(matches!(&refusal, PushOutcome::Retry { reason, .. } if reason.starts_with("503")), "{refusal:?}");
     assert!(acknowledged > 0, "some records must be stored before the disk is full");
     let raw = world.get(1, "/livez").await;
     assert_eq!(raw.status, StatusCode::OK, "the node must stay alive");
-    let found = world.shard_lines(1, shards[0], Source::Local).await.unwrap();
+    let found = world.shard_lines(1, shards[0], ReadSource::Local).await.unwrap();
     let numbers: Vec<u64> = found.iter().map(|line| line.split(' ').nth(1).unwrap().parse().unwrap()).collect();
     assert!(
         numbers.len() as u64 >= acknowledged && (0..).zip(&numbers).all(|(at, number)| at == *number),
         "{numbers:?}"
     );
-    assert!(world.cluster.node(1).ended().unwrap().is_none());
+    assert!(world.cluster.node(1).try_exit_status().unwrap().is_none());
     world.cluster.node(1).terminate(Duration::from_secs(30)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_snapshot_does_not_cause_segments_to_be_deleted() {
-    let mut world = World::start(1, SEAL_EARLY).await;
+    let mut world = TestCluster::start(1, SEAL_EARLY).await;
     for _ in 0..40 {
-        world.store(1, LABELS, &numbered(2_000)).await;
+        world.store(1, LABELS, &numbered_lines(2_000)).await;
     }
     let data = world.cluster.node(1).data.clone();
-    wait_until("a snapshot lists a segment", SOON, || async {
+    wait_until("a snapshot lists a segment", WAIT_TIMEOUT, || async {
         let (segments, snapshots) = (files(&data.join("shards"), ".blocks"), files(&data.join("shards"), ".redb"));
         if segments.is_empty() || snapshots.is_empty() { Err("none".to_owned()) } else { Ok(()) }
     })
@@ -325,10 +325,10 @@ async fn a_damaged_snapshot_does_not_cause_segments_to_be_deleted() {
         }
     }
     world.cluster.node(1).start().unwrap();
-    let log = world.cluster.node(1).log.clone();
-    wait_until("the replica logs the corrupt snapshot", SOON, || async {
-        let told = fs::read_to_string(&log).unwrap_or_default();
-        if told.contains("snapshot") && told.contains("corrupt") { Ok(()) } else { Err(told) }
+    let log = world.cluster.node(1).log_file.clone();
+    wait_until("the replica logs the corrupt snapshot", WAIT_TIMEOUT, || async {
+        let message = fs::read_to_string(&log).unwrap_or_default();
+        if message.contains("snapshot") && message.contains("corrupt") { Ok(()) } else { Err(message) }
     })
     .await;
     assert_eq!(

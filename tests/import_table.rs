@@ -250,15 +250,15 @@ fn imports_within_braces_are_parsed() {
 }
 
 /// Returns true if the code contains `word` at the start of an identifier or path.
-fn names(code: &str, word: &str) -> bool {
+fn contains_word(code: &str, word: &str) -> bool {
     let within = |before: char| before.is_ascii_alphanumeric() || before == '_';
     code.match_indices(word).any(|(at, _)| !code[..at].ends_with(within))
 }
 
 #[test]
 fn a_word_is_not_matched_inside_another_word() {
-    assert!(names("use ractor::Actor;", "ractor") && names("(ractor)", "ractor"));
-    assert!(!names("let extractor = Extractor::new();", "ractor"));
+    assert!(contains_word("use ractor::Actor;", "ractor") && contains_word("(ractor)", "ractor"));
+    assert!(!contains_word("let extractor = Extractor::new();", "ractor"));
 }
 
 #[test]
@@ -267,7 +267,7 @@ fn the_core_has_no_clock_no_threads_and_no_hash_maps() {
     for path in sources("src") {
         let code = code_of(&path);
         for banned in BANNED_IN_CORE.iter().filter(|_| !is_test(&path)) {
-            if names(&code, banned) {
+            if contains_word(&code, banned) {
                 errors.push(format!("{}: {banned}", path.display()));
             }
         }

@@ -11,35 +11,35 @@ use std::fs;
 use std::path::PathBuf;
 
 use hyper::{Method, StatusCode};
-use millpond_client::http::Answer;
+use millpond_client::http::HttpResponse;
 use serde_json::{Value, json};
 use tokio_tungstenite::connect_async;
 use tokio_tungstenite::tungstenite::Error as SocketError;
 
-use crate::harness::World;
+use crate::harness::TestCluster;
 
 const FORM: &str = "application/x-www-form-urlencoded";
 
-fn golden() -> PathBuf {
+fn golden_dir() -> PathBuf {
     crate::harness::repository().join("tests/golden")
 }
 
 /// A request parsed from a golden file.
-struct Asked {
+struct GoldenRequest {
     path: String,
     parameters: String,
     headers: Vec<(String, String)>,
 }
 
-fn encoded(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     text.bytes().fold(String::new(), |mut out, byte| {
         write!(out, "%{byte:02x}").expect("writing to a string cannot fail");
         out
     })
 }
 
-impl Asked {
-    fn read(text: &str) -> Self {
+impl GoldenRequest {
+    fn parse(text: &str) -> Self {
         let mut lines = text.lines();
         let path = lines.next().expect("a path").to_owned();
         let (mut parameters, mut headers) = (Vec::new(), Vec::new());
@@ -49,13 +49,13 @@ impl Asked {
                 headers.push((name.to_owned(), value.to_owned()));
             } else {
                 let (name, value) = line.split_once(" = ").unwrap_or((line.trim_end_matches(" ="), ""));
-                parameters.push(format!("{}={}", encoded(name), encoded(value)));
+                parameters.push(format!("{}={}", percent_encode(name), percent_encode(value)));
             }
         }
         Self { path, parameters: parameters.join("&"), headers }
     }
 
-    async fn ask(&self, world: &World, method: Method) -> Answer {
+    async fn send(&self, world: &TestCluster, method: Method) -> HttpResponse {
         let mut headers: Vec<(&str, &str)> = self.headers.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
         let mut url = format!("{}{}", world.url(1), self.path);
         let mut body = String::new();
@@ -70,7 +70,7 @@ impl Asked {
 }
 
 /// Replaces timings with 0 and the version with `VERSION`, at any depth.
-fn calm(value: &mut Value) {
+fn mask_volatile_fields(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             for (name, value) in fields.iter_mut() {
@@ -80,17 +80,17 @@ fn calm(value: &mut Value) {
                     }
                     "version" => *value = json!("VERSION"),
                     name if name.ends_with("Seconds") => *value = json!(0),
-                    _ => calm(value),
+                    _ => mask_volatile_fields(value),
                 }
             }
         }
-        Value::Array(values) => values.iter_mut().for_each(calm),
+        Value::Array(values) => values.iter_mut().for_each(mask_volatile_fields),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
 }
 
 /// Formats JSON with one object field per line. An array without nested objects or arrays stays on one line.
-fn written(value: &Value, indent: usize, out: &mut String) {
+fn write_json(value: &Value, indent: usize, out: &mut String) {
     let flat = |value: &Value| !matches!(value, Value::Object(fields) if !fields.is_empty());
     let pad = "  ".repeat(indent + 1);
     match value {
@@ -98,7 +98,7 @@ fn written(value: &Value, indent: usize, out: &mut String) {
             out.push_str("{\n");
             for (at, (name, value)) in fields.iter().enumerate() {
                 write!(out, "{pad}{}: ", json!(name)).expect("writing to a string cannot fail");
-                written(value, indent + 1, out);
+                write_json(value, indent + 1, out);
                 out.push_str(if at + 1 < fields.len() { ",\n" } else { "\n" });
             }
             write!(out, "{}}}", "  ".repeat(indent)).expect("writing to a string cannot fail");
@@ -107,7 +107,7 @@ fn written(value: &Value, indent: usize, out: &mut String) {
             out.push_str("[\n");
             for (at, value) in values.iter().enumerate() {
                 out.push_str(&pad);
-                written(value, indent + 1, out);
+                write_json(value, indent + 1, out);
                 out.push_str(if at + 1 < values.len() { ",\n" } else { "\n" });
             }
             write!(out, "{}]", "  ".repeat(indent)).expect("writing to a string cannot fail");
@@ -118,13 +118,13 @@ fn written(value: &Value, indent: usize, out: &mut String) {
     }
 }
 
-fn shown(answer: &Answer) -> String {
+fn format_response(answer: &HttpResponse) -> String {
     let kind = answer.headers.get("content-type").map_or("none", |value| value.to_str().unwrap());
     let mut text = format!("{} {kind}\n", answer.status.as_u16());
     match serde_json::from_slice::<Value>(&answer.body) {
         Ok(mut body) if kind.starts_with("application/json") => {
-            calm(&mut body);
-            written(&body, 0, &mut text);
+            mask_volatile_fields(&mut body);
+            write_json(&body, 0, &mut text);
             text.push('\n');
         }
         Ok(_) | Err(_) => text.push_str(&String::from_utf8_lossy(&answer.body)),
@@ -132,9 +132,9 @@ fn shown(answer: &Answer) -> String {
     text
 }
 
-async fn with_records() -> World {
-    let world = World::start(1, "").await;
-    let records = fs::read(golden().join("records.json")).unwrap();
+async fn with_records() -> TestCluster {
+    let world = TestCluster::start(1, "").await;
+    let records = fs::read(golden_dir().join("records.json")).unwrap();
     let pushed = world.post(1, "/loki/api/v1/push", "application/json", records).await;
     assert_eq!(pushed.status, StatusCode::NO_CONTENT, "{}", pushed.text());
     world
@@ -145,7 +145,7 @@ async fn every_request_gets_its_golden_response_as_get_and_as_post() {
     let world = with_records().await;
     let write = std::env::var("GOLDEN").is_ok_and(|value| value == "write");
     let mut files: Vec<PathBuf> =
-        fs::read_dir(golden().join("loki")).unwrap().map(|file| file.unwrap().path()).collect();
+        fs::read_dir(golden_dir().join("loki")).unwrap().map(|file| file.unwrap().path()).collect();
     files.sort();
     assert!(files.len() >= 40, "golden files are missing; found {}", files.len());
     let mut wrong = String::new();
@@ -153,15 +153,15 @@ async fn every_request_gets_its_golden_response_as_get_and_as_post() {
         let name = file.file_stem().unwrap().to_string_lossy().into_owned();
         let text = fs::read_to_string(&file).unwrap();
         let (request, expected) = text.split_once("\n\n").unwrap_or((text.trim_end(), ""));
-        let asked = Asked::read(request);
-        let got = shown(&asked.ask(&world, Method::GET).await);
+        let asked = GoldenRequest::parse(request);
+        let got = format_response(&asked.send(&world, Method::GET).await);
         if write {
             fs::write(&file, format!("{request}\n\n{got}")).unwrap();
         } else if got != expected {
             writeln!(wrong, "== {name}\nexpected {expected}\ngot {got}").unwrap();
         }
         if !asked.path.ends_with("/buildinfo") {
-            let form = shown(&asked.ask(&world, Method::POST).await);
+            let form = format_response(&asked.send(&world, Method::POST).await);
             assert_eq!(form, got, "{name}: POST and GET must get the same response");
         }
     }
@@ -169,29 +169,29 @@ async fn every_request_gets_its_golden_response_as_get_and_as_post() {
 }
 
 /// Runs a query at the current time. Returns its sorted lines, or its series with their values.
-async fn told(world: &World, query: &str, headers: &[(&str, &str)]) -> String {
+async fn query_summary(world: &TestCluster, query: &str, headers: &[(&str, &str)]) -> String {
     let now = crate::harness::now();
     let is_metric = query.contains("_over_time") || query.contains("rate");
     let range = format!("start={}&end={}&direction=forward", now - 1_200_000_000_000, now + 1_000_000_000);
     let path = if is_metric { "query?" } else { "query_range?" };
-    let url = format!("{}/loki/api/v1/{path}query={}&{range}", world.url(1), encoded(query));
+    let url = format!("{}/loki/api/v1/{path}query={}&{range}", world.url(1), percent_encode(query));
     let answer = world.client.request(Method::GET, &url, headers, "".into()).await.unwrap();
     let Ok(body) = serde_json::from_slice::<Value>(&answer.body) else { return answer.text() };
     let results = body["data"]["result"].as_array().unwrap();
-    let mut told: Vec<String> = if is_metric {
+    let mut query_summary: Vec<String> = if is_metric {
         results.iter().map(|series| format!("{}={}", series["metric"], series["value"][1].as_str().unwrap())).collect()
     } else {
         let lines = results.iter().flat_map(|stream| stream["values"].as_array().unwrap());
         lines.map(|value| value[1].as_str().unwrap().to_owned()).collect()
     };
-    told.sort();
-    told.join(" ; ")
+    query_summary.sort();
+    query_summary.join(" ; ")
 }
 
 /// A compatibility case: the `app` label, a JSON array of lines with optional metadata, and queries with the results that Loki returns.
-type Row = (&'static str, &'static str, &'static [(&'static str, &'static str)]);
+type CompatibilityCase = (&'static str, &'static str, &'static [(&'static str, &'static str)]);
 
-const AS_LOKI: [Row; 13] = [
+const LOKI_CASES: [CompatibilityCase; 13] = [
     (
         "names",
         r#"["a=b/c"]"#,
@@ -278,7 +278,7 @@ const AS_LOKI: [Row; 13] = [
 ];
 
 /// Pushes lines to one stream. An entry is either a line or `[line, metadata]`.
-async fn push(world: &World, stream: Value, lines: &Value, headers: &[(&'static str, &'static str)]) {
+async fn push(world: &TestCluster, stream: Value, lines: &Value, headers: &[(&'static str, &'static str)]) {
     let now = crate::harness::now().to_string();
     let entry = |line: &Value| if line.is_array() { json!([now, line[0], line[1]]) } else { json!([now, line]) };
     let values: Vec<Value> = lines.as_array().unwrap().iter().map(entry).collect();
@@ -290,12 +290,12 @@ async fn push(world: &World, stream: Value, lines: &Value, headers: &[(&'static 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queries_return_the_same_results_as_loki() {
-    let world = World::start(1, "").await;
+    let world = TestCluster::start(1, "").await;
     let mut wrong = String::new();
-    for (app, lines, asked) in AS_LOKI {
+    for (app, lines, request) in LOKI_CASES {
         push(&world, json!({"app": app}), &serde_json::from_str(lines).unwrap(), &[]).await;
-        for (query, expected) in asked {
-            let got = told(&world, query, &[]).await;
+        for (query, expected) in request {
+            let got = query_summary(&world, query, &[]).await;
             if got != *expected {
                 writeln!(wrong, "{query}\n  expected {expected}\n  got      {got}").unwrap();
             }
@@ -306,20 +306,20 @@ async fn queries_return_the_same_results_as_loki() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_that_loki_accepts_are_accepted_and_a_query_without_a_tenant_sees_all_tenants() {
-    let world = World::start(1, "").await;
+    let world = TestCluster::start(1, "").await;
     push(&world, json!({"e": 5}), &json!(["number"]), &[]).await;
     push(&world, json!({}), &json!(["nobody"]), &[]).await;
     push(&world, json!({"app": "theirs"}), &json!(["of a tenant"]), &[("x-scope-orgid", "team")]).await;
-    assert_eq!(told(&world, r#"{e="5"}"#, &[]).await, "number");
-    assert_eq!(told(&world, r#"{service_name="unknown_service"} |= "nobody""#, &[]).await, "nobody");
-    assert_eq!(told(&world, r#"{app="theirs"}"#, &[]).await, "of a tenant");
-    assert_eq!(told(&world, r#"{app="theirs"}"#, &[("x-scope-orgid", "team")]).await, "of a tenant");
-    assert_eq!(told(&world, r#"{app="theirs"}"#, &[("x-scope-orgid", "other")]).await, "");
+    assert_eq!(query_summary(&world, r#"{e="5"}"#, &[]).await, "number");
+    assert_eq!(query_summary(&world, r#"{service_name="unknown_service"} |= "nobody""#, &[]).await, "nobody");
+    assert_eq!(query_summary(&world, r#"{app="theirs"}"#, &[]).await, "of a tenant");
+    assert_eq!(query_summary(&world, r#"{app="theirs"}"#, &[("x-scope-orgid", "team")]).await, "of a tenant");
+    assert_eq!(query_summary(&world, r#"{app="theirs"}"#, &[("x-scope-orgid", "other")]).await, "");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dashboards_get_the_same_points_labels_and_fields_as_from_loki() {
-    let world = World::start(1, "").await;
+    let world = TestCluster::start(1, "").await;
     let now = crate::harness::now();
     let values = json!([[now.to_string(), "GET /x 200", {"pod": "p1"}]]);
     let body = json!({"streams": [{"stream": {"app": "web", "env": "prod"}, "values": values}]}).to_string();
@@ -333,7 +333,7 @@ async fn dashboards_get_the_same_points_labels_and_fields_as_from_loki() {
             serde_json::from_slice::<Value>(&answer.body).unwrap()
         }
     };
-    let (second, count) = (now / 1_000_000_000, encoded(r#"sum(count_over_time({app="web"}[1h]))"#));
+    let (second, count) = (now / 1_000_000_000, percent_encode(r#"sum(count_over_time({app="web"}[1h]))"#));
     // Timestamps are multiples of the step, the end is rounded up, and 11,001 points are allowed.
     let (start, end) = (second / 60 * 60 - 50, second / 60 * 60 + 10);
     let range = ask(format!("query_range?query={count}&start={start}&end={end}&step=60"), Vec::new()).await;
@@ -346,11 +346,11 @@ async fn dashboards_get_the_same_points_labels_and_fields_as_from_loki() {
     assert!(times.iter().all(|time| time % 60 == 0) && times.last() == Some(&(second / 60 * 60 + 60)), "{times:?}");
     ask(format!("query_range?query={count}&start={}&end={second}&step=1", second - 11_000), Vec::new()).await;
     // A renamed label is categorized as parsed.
-    let (from, query) = (second - 600, encoded(r#"{app="web"} | label_format p=pod"#));
+    let (from, query) = (second - 600, percent_encode(r#"{app="web"} | label_format p=pod"#));
     let flags = vec![("x-loki-response-encoding-flags", "categorize-labels")];
     let found = ask(format!("query_range?query={query}&start={from}&end={}", second + 1), flags).await;
     assert_eq!(found["data"]["result"][0]["values"][0][2]["parsed"], json!({"p": "p1"}), "{found}");
-    let selector = encoded(r#"{app="web"}"#);
+    let selector = percent_encode(r#"{app="web"}"#);
     let volume =
         ask(format!("index/volume?query={selector}&start={from}&end={}&aggregateBy=labels", second + 1), Vec::new())
             .await;
@@ -361,7 +361,7 @@ async fn dashboards_get_the_same_points_labels_and_fields_as_from_loki() {
         .flat_map(|one| one["metric"].as_object().unwrap().keys().cloned())
         .collect();
     assert!(["app", "env", "service_name"].iter().all(|name| names.iter().any(|found| found == name)), "{names:?}");
-    let pattern = encoded(r#"{app="web"} | pattern "<method> <path> <status>""#);
+    let pattern = percent_encode(r#"{app="web"} | pattern "<method> <path> <status>""#);
     let fields = ask(format!("detected_fields?query={pattern}&start={from}&end={}", second + 1), Vec::new()).await;
     let names: Vec<&str> =
         fields["fields"].as_array().unwrap().iter().map(|field| field["label"].as_str().unwrap()).collect();
@@ -370,7 +370,7 @@ async fn dashboards_get_the_same_points_labels_and_fields_as_from_loki() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unsupported_content_types_and_methods_are_rejected() {
-    let world = World::start(1, "").await;
+    let world = TestCluster::start(1, "").await;
     let query = "/loki/api/v1/query";
     let body = r#"{"query":"vector(1)"}"#;
     assert_eq!(world.post(1, query, "application/json", body).await.status, StatusCode::UNSUPPORTED_MEDIA_TYPE);
@@ -381,7 +381,7 @@ async fn unsupported_content_types_and_methods_are_rejected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tail_over_the_limit_gets_429_until_another_is_closed() {
-    let world = World::start(1, "").await;
+    let world = TestCluster::start(1, "").await;
     let url = format!("{}/loki/api/v1/tail?query=%7Bapp%3D%22x%22%7D", world.url(1).replace("http", "ws"));
     let mut open = Vec::new();
     for _ in 0..10 {
@@ -395,7 +395,7 @@ async fn a_tail_over_the_limit_gets_429_until_another_is_closed() {
     let text = String::from_utf8_lossy(refused.body().as_deref().unwrap_or_default()).into_owned();
     assert!(text.starts_with("too many open tails"), "{text}");
     open.pop().unwrap().close(None).await.unwrap();
-    crate::harness::wait_until("closing a tail frees a slot", crate::harness::SOON, || async {
+    crate::harness::wait_until("closing a tail frees a slot", crate::harness::WAIT_TIMEOUT, || async {
         connect_async(url.as_str()).await.map_err(|error| error.to_string())
     })
     .await;

@@ -9,26 +9,26 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::harness::{Load, Producers, SOON, World, now, wait_until};
+use crate::harness::{Load, Producers, WAIT_TIMEOUT, TestCluster, now, wait_until};
 use hyper::StatusCode;
 use millpond_client::http::{StreamBody, encode};
 use tokio::time::{Instant, sleep};
 
 /// The time within which a minority must respond.
-const MINORITY_ANSWERS: Duration = Duration::from_secs(2);
+const MINORITY_RESPONSE_MAX: Duration = Duration::from_secs(2);
 /// The extra latency allowed for a single response on a busy host.
 const SLACK: Duration = Duration::from_secs(1);
 /// Longer than failure detection and the elections that follow it.
-const SETTLED: Duration = Duration::from_secs(3);
+const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// The longest that a request may take while a link is cut. It allows for one leader change.
-const GOES_ON: Duration = Duration::from_secs(5);
+const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 /// An unused MAC address. Frames sent to it are silently dropped.
-const NOBODY: &str = "02:00:00:00:00:ff";
+const BLACKHOLE_MAC: &str = "02:00:00:00:00:ff";
 
 fn ip(words: &str) -> Result<(), String> {
     let output = Command::new("ip").args(words.split(' ')).output().map_err(|error| format!("ip: {error}"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    if output.status.success() { Ok(()) } else { Err(format!("ip {words}: {}", said.trim())) }
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    if output.status.success() { Ok(()) } else { Err(format!("ip {words}: {}", stderr.trim())) }
 }
 
 /// A bridge with one network namespace per node. The host is on the bridge too, and reaches every node regardless of cuts. The bridge's
@@ -47,22 +47,22 @@ impl Bridge {
             if left {
                 drop(Self { number: *number, nodes: 16 });
             }
-            ip(&format!("link add name mpbr-{number} type bridge")).map_err(|said| why = said).is_ok()
+            ip(&format!("link add name mpbr-{number} type bridge")).map_err(|stderr| why = stderr).is_ok()
         });
         let built = free.ok_or(why).and_then(|number| {
             let bridge = Self { number, nodes };
-            bridge.join().map(|()| bridge)
+            bridge.attach_nodes().map(|()| bridge)
         });
         built.unwrap_or_else(|why| panic!("cannot create network namespaces; run the test as root: {why}"))
     }
 
-    fn join(&self) -> Result<(), String> {
+    fn attach_nodes(&self) -> Result<(), String> {
         let Self { number, nodes } = *self;
         ip(&format!("link set dev mpbr-{number} alias {}", std::process::id()))?;
         ip(&format!("addr add 10.217.{number}.254/24 dev mpbr-{number}"))?;
         ip(&format!("link set mpbr-{number} up"))?;
         for id in 1..=nodes {
-            let (space, outer) = (self.space(id), format!("mpv-{number}-{id}"));
+            let (space, outer) = (self.namespace(id), format!("mpv-{number}-{id}"));
             ip(&format!("netns add {space}"))?;
             ip(&format!("link add {outer} type veth peer name eth0 netns {space}"))?;
             ip(&format!("link set {outer} master mpbr-{number} up"))?;
@@ -73,7 +73,7 @@ impl Bridge {
         Ok(())
     }
 
-    fn space(&self, id: u64) -> String {
+    fn namespace(&self, id: u64) -> String {
         format!("mp-{}-{id}", self.number)
     }
 
@@ -83,8 +83,8 @@ impl Bridge {
 
     /// Drops the packets from `from` to `to`. The other direction stays open.
     fn cut_one_way(&self, from: u64, to: u64) {
-        let (space, to) = (self.space(from), self.address(to));
-        ip(&format!("-n {space} neigh replace {to} lladdr {NOBODY} nud permanent dev eth0")).unwrap();
+        let (space, to) = (self.namespace(from), self.address(to));
+        ip(&format!("-n {space} neigh replace {to} lladdr {BLACKHOLE_MAC} nud permanent dev eth0")).unwrap();
     }
 
     fn cut(&self, one: u64, other: u64) {
@@ -95,14 +95,14 @@ impl Bridge {
     /// Restores all links.
     fn heal(&self) {
         for id in 1..=self.nodes {
-            ip(&format!("-n {} neigh flush dev eth0 nud permanent", self.space(id))).unwrap();
+            ip(&format!("-n {} neigh flush dev eth0 nud permanent", self.namespace(id))).unwrap();
         }
     }
 
     /// Prepares a cluster whose nodes run in the namespaces.
-    fn world(&self) -> World {
-        let mut world = World::prepare_with(self.nodes, "insecure = true\n", "");
-        let path = world.folder.path().join("cluster.toml");
+    fn world(&self) -> TestCluster {
+        let mut world = TestCluster::prepare_with(self.nodes, "insecure = true\n", "");
+        let path = world.dir.path().join("cluster.toml");
         let text = fs::read_to_string(&path).unwrap();
         let mut blocks = text.split("[[nodes]]");
         let mut cluster = blocks.next().unwrap().to_owned();
@@ -113,7 +113,7 @@ impl Bridge {
         fs::write(&path, cluster).unwrap();
         for node in &mut world.cluster.nodes {
             node.url = node.url.replace("127.0.0.1", &self.address(node.id));
-            node.wrapper = ["ip", "netns", "exec", &self.space(node.id)].map(Into::into).into();
+            node.wrapper = ["ip", "netns", "exec", &self.namespace(node.id)].map(Into::into).into();
         }
         world
     }
@@ -123,15 +123,15 @@ impl Drop for Bridge {
     fn drop(&mut self) {
         // Ignore errors for anything that does not exist. Deleting a namespace also deletes its end of the veth pair.
         for id in 1..=self.nodes {
-            let _ = ip(&format!("netns del {}", self.space(id)));
+            let _ = ip(&format!("netns del {}", self.namespace(id)));
         }
         let _ = ip(&format!("link del mpbr-{}", self.number));
     }
 }
 
-impl World {
+impl TestCluster {
     /// Checks that a node quickly returns 503 for a push to every shard and for a query.
-    async fn refuses(&self, id: u64) {
+    async fn assert_unavailable(&self, id: u64) {
         let streams = (0..64).map(|number| {
             let mut stream = StreamBody::new(format!(r#"{{service_name="nobody",number="{number}"}}"#));
             stream.push(now(), "for a majority", []);
@@ -146,19 +146,19 @@ impl World {
             let pushed = self.post_with(id, "/loki/api/v1/push", &content, encode(&streams)).await;
             let push = began.elapsed();
             assert_eq!(pushed.status, StatusCode::SERVICE_UNAVAILABLE, "a push: {}", pushed.text());
-            let asked = self.get(id, query).await;
+            let request = self.get(id, query).await;
             let asking = began.elapsed() - push;
-            assert_eq!(asked.status, StatusCode::SERVICE_UNAVAILABLE, "a query: {}", asked.text());
-            assert!(push.max(asking) <= MINORITY_ANSWERS + SLACK, "a push took {push:?}, a query {asking:?}");
+            assert_eq!(request.status, StatusCode::SERVICE_UNAVAILABLE, "a query: {}", request.text());
+            assert!(push.max(asking) <= MINORITY_RESPONSE_MAX + SLACK, "a push took {push:?}, a query {asking:?}");
             quickest = [quickest[0].min(push), quickest[1].min(asking)];
         }
         println!("node {id} in the minority returned 503 after {quickest:?} (push, query)");
-        assert!(quickest.iter().all(|took| *took <= MINORITY_ANSWERS), "{quickest:?}");
+        assert!(quickest.iter().all(|took| *took <= MINORITY_RESPONSE_MAX), "{quickest:?}");
     }
 
     /// Waits until a node's readiness equals `wanted`.
-    async fn ready(&self, id: u64, wanted: bool) {
-        wait_until("the node reports the expected readiness", SOON, || async {
+    async fn wait_for_readiness(&self, id: u64, wanted: bool) {
+        wait_until("the node reports the expected readiness", WAIT_TIMEOUT, || async {
             let answer = self.get(id, "/ready").await;
             if answer.status.is_success() == wanted { Ok(()) } else { Err(answer.text()) }
         })
@@ -172,21 +172,21 @@ async fn a_minority_returns_503_while_the_majority_continues_and_no_record_is_lo
     let bridge = Bridge::build(3);
     let mut world = bridge.world();
     world.start_all().await;
-    let producers = Producers::start(&world.cluster, Load::even());
-    producers.all_progress(SOON).await;
-    for alone in [1, 2] {
-        let others: Vec<u64> = (1..=3).filter(|id| *id != alone).collect();
-        others.iter().for_each(|other| bridge.cut(alone, *other));
+    let producers = Producers::start(&world.cluster, Load::fixed_rate());
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
+    for isolated in [1, 2] {
+        let others: Vec<u64> = (1..=3).filter(|id| *id != isolated).collect();
+        others.iter().for_each(|other| bridge.cut(isolated, *other));
         // Check immediately, while the node may still consider itself the leader of its shards.
-        world.refuses(alone).await;
-        producers.all_progress(SOON).await;
-        world.ready(alone, false).await;
-        world.refuses(alone).await;
-        let worst = producers.worst();
-        println!("node {alone} was isolated; worst request to the majority: {worst:?}");
+        world.assert_unavailable(isolated).await;
+        producers.wait_for_progress(WAIT_TIMEOUT).await;
+        world.wait_for_readiness(isolated, false).await;
+        world.assert_unavailable(isolated).await;
+        let worst = producers.take_worst();
+        println!("node {isolated} was isolated; worst request to the majority: {worst:?}");
         bridge.heal();
-        world.ready(alone, true).await;
-        producers.all_progress(SOON).await;
+        world.wait_for_readiness(isolated, true).await;
+        producers.wait_for_progress(WAIT_TIMEOUT).await;
     }
     let produced = producers.stop().await;
     world.verify(&produced).await;
@@ -198,8 +198,8 @@ async fn one_way_and_single_link_cuts_neither_block_writes_nor_lose_records() {
     let bridge = Bridge::build(3);
     let mut world = bridge.world();
     world.start_all().await;
-    let producers = Producers::start(&world.cluster, Load::even());
-    producers.all_progress(SOON).await;
+    let producers = Producers::start(&world.cluster, Load::fixed_rate());
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
     let cuts: [(&str, &[(u64, u64)]); 4] = [
         ("node 1 cannot send", &[(1, 2), (1, 3)]),
         ("node 2 cannot receive", &[(1, 2), (3, 2)]),
@@ -208,20 +208,20 @@ async fn one_way_and_single_link_cuts_neither_block_writes_nor_lose_records() {
     ];
     for (what, cuts) in cuts {
         cuts.iter().for_each(|(from, to)| bridge.cut_one_way(*from, *to));
-        producers.all_progress(SOON).await;
-        let found = producers.worst();
-        sleep(SETTLED).await;
-        producers.worst();
-        sleep(SETTLED).await;
-        producers.all_progress(SOON).await;
-        let settled = producers.worst();
+        producers.wait_for_progress(WAIT_TIMEOUT).await;
+        let found = producers.take_worst();
+        sleep(SETTLE_TIME).await;
+        producers.take_worst();
+        sleep(SETTLE_TIME).await;
+        producers.wait_for_progress(WAIT_TIMEOUT).await;
+        let settled = producers.take_worst();
         println!("{what}: {found:?} at first, {settled:?} once settled");
-        assert!(settled.took <= GOES_ON, "{what}: {settled:?}");
+        assert!(settled.took <= REQUEST_TIME_MAX, "{what}: {settled:?}");
         bridge.heal();
         for id in 1..=3 {
-            world.ready(id, true).await;
+            world.wait_for_readiness(id, true).await;
         }
-        producers.all_progress(SOON).await;
+        producers.wait_for_progress(WAIT_TIMEOUT).await;
     }
     let produced = producers.stop().await;
     world.verify(&produced).await;

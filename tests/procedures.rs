@@ -7,7 +7,7 @@ use std::fs;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use crate::harness::{Load, Producers, SOON, World, wait_until};
+use crate::harness::{Load, Producers, WAIT_TIMEOUT, TestCluster, wait_until};
 use futures_util::StreamExt as _;
 use millpond_actors::testbed::local::reserve_ports;
 use millpond_actors::testbed::observe::is_ready;
@@ -28,7 +28,7 @@ const FORWARD: u16 = 5224;
 const WHOAMI: &[u8] = b"GET /api/v1/whoami HTTP/1.1\r\nhost: localhost\r\n\r\n";
 
 /// Returns the TLS settings of a client that presents `NAME.pem`, read from the current files.
-fn showing(shell: &Shell, name: &str) -> ClientConfig {
+fn tls_config_for(shell: &Shell, name: &str) -> ClientConfig {
     let (certificate, key) = (shell.file(&format!("{name}.pem")), shell.file(&format!("{name}.key")));
     client_config(Some(&shell.file("tls/authority.pem")), Some((&certificate, &key))).unwrap()
 }
@@ -37,10 +37,10 @@ fn url(shell: &Shell, node: u16, path: &str) -> String {
     format!("https://127.0.0.1:{}{path}", shell.port(3100 + node))
 }
 
-async fn answers(shell: &Shell, nodes: RangeInclusive<u16>, path: &str) {
-    let client = Client::with(SOON, Credentials::new(showing(shell, "tls/admin")));
+async fn wait_for_200(shell: &Shell, nodes: RangeInclusive<u16>, path: &str) {
+    let client = Client::with_credentials(WAIT_TIMEOUT, Credentials::new(tls_config_for(shell, "tls/admin")));
     for node in nodes {
-        wait_until(&format!("node {node} serves {path}"), SOON, async || {
+        wait_until(&format!("node {node} serves {path}"), WAIT_TIMEOUT, async || {
             let answer = client.get(&url(shell, node, path)).await.map_err(|error| error.to_string());
             let log = || shell.read(&format!("node-{node}.log"));
             if answer.as_ref().is_ok_and(|answer| answer.status == 200) {
@@ -55,7 +55,7 @@ async fn answers(shell: &Shell, nodes: RangeInclusive<u16>, path: &str) {
 
 /// Returns, for each of the three nodes, whether it accepts a certificate.
 async fn accepted(shell: &Shell, name: &str) -> Vec<bool> {
-    let (client, mut accepted) = (Client::with(SOON, Credentials::new(showing(shell, name))), Vec::new());
+    let (client, mut accepted) = (Client::with_credentials(WAIT_TIMEOUT, Credentials::new(tls_config_for(shell, name))), Vec::new());
     for node in 1..=3 {
         accepted.push(client.get(&url(shell, node, "/api/v1/whoami")).await.is_ok_and(|answer| answer.status == 200));
     }
@@ -63,8 +63,8 @@ async fn accepted(shell: &Shell, name: &str) -> Vec<bool> {
 }
 
 /// Repeats a command until its output contains `words` at least `times` times.
-async fn prints(shell: &Shell, command: &str, words: &str, times: usize) {
-    wait_until(&format!("{command} prints {words}"), SOON, async || {
+async fn wait_for_output(shell: &Shell, command: &str, words: &str, times: usize) {
+    wait_until(&format!("{command} prints {words}"), WAIT_TIMEOUT, async || {
         let printed = shell.attempt(command).await?;
         if printed.matches(words).count() >= times { Ok(()) } else { Err(printed) }
     })
@@ -76,16 +76,16 @@ async fn ship(shell: &mut Shell, line: &str) {
     shell.run(&format!("echo {line} > shop.log\nmillpond send shop.log --token-file shipper.token")).await;
 }
 
-async fn connect(shell: &Shell, name: &str, port: u16, says: &[u8]) -> TlsStream<TcpStream> {
+async fn connect(shell: &Shell, name: &str, port: u16, request: &[u8]) -> TlsStream<TcpStream> {
     let stream = TcpStream::connect(("127.0.0.1", shell.port(port))).await.unwrap();
-    let connector = TlsConnector::from(Arc::new(showing(shell, name)));
+    let connector = TlsConnector::from(Arc::new(tls_config_for(shell, name)));
     let mut stream = connector.connect("localhost".try_into().unwrap(), stream).await.unwrap();
-    stream.write_all(says).await.unwrap();
+    stream.write_all(request).await.unwrap();
     stream.flush().await.unwrap();
     stream
 }
 
-async fn is_answered(stream: &mut TlsStream<TcpStream>) -> bool {
+async fn receives_200(stream: &mut TlsStream<TcpStream>) -> bool {
     let mut response = [0; 4_096];
     stream.read(&mut response).await.is_ok() && response.starts_with(b"HTTP/1.1 200")
 }
@@ -100,7 +100,7 @@ async fn start(shell: &mut Shell) {
     let listeners = shell.with_ports(&[("syslog", SYSLOG), ("forward", FORWARD)].map(listener).concat());
     fs::write(shell.file("node-1.toml"), shell.read("node-1.toml") + &listeners).unwrap();
     shell.run(serve).await;
-    answers(shell, 1..=3, "/ready").await;
+    wait_for_200(shell, 1..=3, "/ready").await;
     shell.next(heading).await;
     ship(shell, "first").await;
 }
@@ -108,8 +108,8 @@ async fn start(shell: &mut Shell) {
 /// Runs the examples for tokens, tenants and the audit log. TOML examples are only validated, because a running node would contact the
 /// issuers in them.
 async fn examples(shell: &mut Shell) {
-    while shell.left[0].heading != "Renew certificates" {
-        let block = shell.left.pop_front().unwrap();
+    while shell.remaining[0].heading != "Renew certificates" {
+        let block = shell.remaining.pop_front().unwrap();
         if block.language == "toml" {
             fs::write(shell.file("example-cluster.toml"), shell.read("cluster.toml") + &block.text).unwrap();
             let node = shell.read("node-2.toml").replace("cluster.toml", "example-cluster.toml");
@@ -133,12 +133,12 @@ async fn open_streams(shell: &Shell) -> Vec<TlsStream<TcpStream>> {
     let forward = rmp_serde::to_vec(&forward).unwrap();
     let syslog = b"<14>1 - host app - - - open syslog\n";
     let mut streams = Vec::new();
-    for (port, says) in [(3101, upload.as_bytes()), (SYSLOG, syslog), (FORWARD, &forward)] {
-        streams.push(connect(shell, "tls/write", port, says).await);
+    for (port, request) in [(3101, upload.as_bytes()), (SYSLOG, syslog), (FORWARD, &forward)] {
+        streams.push(connect(shell, "tls/write", port, request).await);
     }
-    prints(shell, r#"millpond query --raw '{service_name=~".+"} |= "open "'"#, "open ", 3).await;
+    wait_for_output(shell, r#"millpond query --raw '{service_name=~".+"} |= "open "'"#, "open ", 3).await;
     let mut kept_alive = connect(shell, "tls/write", 3101, WHOAMI).await;
-    assert!(is_answered(&mut kept_alive).await);
+    assert!(receives_200(&mut kept_alive).await);
     streams.push(kept_alive);
     streams
 }
@@ -149,25 +149,25 @@ async fn renew_and_revoke(shell: &mut Shell) {
     assert!(listed.lines().any(|line| line.contains("replaced/read-") && line.ends_with("valid")), "{listed}");
     let streams = open_streams(shell).await;
     let tail = url(shell, 1, "/loki/api/v1/tail?query=%7Bapp%3D%22x%22%7D").replace("https", "wss");
-    let (mut tail, _) = Credentials::new(showing(shell, "read")).socket(&tail).await.unwrap();
+    let (mut tail, _) = Credentials::new(tls_config_for(shell, "read")).open_websocket(&tail).await.unwrap();
     let mut bystander = connect(shell, "tls/read", 3101, WHOAMI).await;
-    assert!(is_answered(&mut bystander).await);
+    assert!(receives_200(&mut bystander).await);
 
     shell.run("millpond certs revoke tls/replaced/read-*.pem").await;
     let listed = shell.next("Revoke a certificate").await;
     assert_eq!(listed.matches("  revoked 20").count(), 2, "{listed}");
     let check = shell.take("Revoke a certificate");
-    prints(shell, &check, "revoked=2", 3).await;
+    wait_for_output(shell, &check, "revoked=2", 3).await;
     for mut stream in streams {
         // The node closes the socket without a TLS `close_notify`, which the client reports as an error.
-        drop(timeout(SOON, stream.read_to_end(&mut Vec::new())).await.expect("the connection is closed"));
+        drop(timeout(WAIT_TIMEOUT, stream.read_to_end(&mut Vec::new())).await.expect("the connection is closed"));
     }
-    timeout(SOON, async { while let Some(Ok(_)) = tail.next().await {} }).await.expect("the tail is closed");
+    timeout(WAIT_TIMEOUT, async { while let Some(Ok(_)) = tail.next().await {} }).await.expect("the tail is closed");
     bystander.write_all(WHOAMI).await.unwrap();
-    assert!(is_answered(&mut bystander).await, "the renewed certificate with the same name must still work");
+    assert!(receives_200(&mut bystander).await, "the renewed certificate with the same name must still work");
     assert_eq!([accepted(shell, "tls/write").await, accepted(shell, "read").await], [[false; 3]; 2]);
     let audit = r#"millpond query '{service_name="millpond-audit"}' --tenant audit"#;
-    prints(shell, audit, "the peer's certificate was revoked", 1).await;
+    wait_for_output(shell, audit, "the peer's certificate was revoked", 1).await;
 }
 
 async fn rotate(shell: &mut Shell) {
@@ -175,17 +175,17 @@ async fn rotate(shell: &mut Shell) {
     shell.run("cp tls/admin.pem tls/admin.key .").await;
     shell.next(heading).await;
     let check = shell.take(heading);
-    prints(shell, &check, "authorities=2", 3).await;
+    wait_for_output(shell, &check, "authorities=2", 3).await;
     assert!(shell.attempt("millpond certs retire").await.unwrap_err().contains("certs renew"));
     let logs = "cat node-[123].log";
     let changes = shell.run(logs).await.matches("reloaded the certificates").count();
     assert!(!shell.next(heading).await.contains("write.pem"), "a revoked certificate must not be renewed");
-    prints(shell, logs, "reloaded the certificates", changes + 3).await;
+    wait_for_output(shell, logs, "reloaded the certificates", changes + 3).await;
     assert_eq!([accepted(shell, "admin").await, accepted(shell, "tls/admin").await], [[true; 3]; 2]);
     assert_eq!(accepted(shell, "tls/write").await, [false; 3]);
     ship(shell, "between").await;
     shell.next(heading).await;
-    prints(shell, &check, "authorities=1", 3).await;
+    wait_for_output(shell, &check, "authorities=1", 3).await;
     assert_eq!([accepted(shell, "admin").await, accepted(shell, "tls/write").await], [[false; 3]; 2]);
     assert_eq!(accepted(shell, "tls/admin").await, [true; 3]);
     ship(shell, "after").await;
@@ -195,20 +195,20 @@ async fn restore(shell: &mut Shell) {
     let heading = "Back up and restore";
     shell.run("millpond tenant set restored --retention 1d").await;
     // The node that responds may not have applied the change yet.
-    prints(shell, "millpond tenant list", "restored", 1).await;
+    wait_for_output(shell, "millpond tenant list", "restored", 1).await;
     let (tenants, tokens) = (shell.run("millpond tenant list").await, shell.run("millpond token list").await);
     shell.next(heading).await;
     for node in 1..=3 {
         shell.stop(node).await;
     }
     shell.next(heading).await;
-    answers(shell, 1..=3, "/ready").await;
+    wait_for_200(shell, 1..=3, "/ready").await;
     assert!(shell.next(heading).await.contains("--tokens"));
     for node in 1..=3 {
         assert_eq!(shell.run(&format!("millpond tenant list --node https://127.0.0.1:310{node}")).await, tenants);
     }
     shell.next(heading).await;
-    prints(shell, "millpond token list", &tokens, 1).await;
+    wait_for_output(shell, "millpond token list", &tokens, 1).await;
     let query = r#"millpond query --raw --direction forward '{service_name="shop"}' --token-file grafana.token"#;
     assert_eq!(shell.run(query).await, "first\nbetween\nafter\n");
 }
@@ -217,72 +217,72 @@ async fn replace_and_add(shell: &mut Shell) {
     shell.stop(3).await;
     for (heading, node) in [("Replace a node", 3), ("Add a node", 4)] {
         shell.next(heading).await;
-        answers(shell, node..=node, "/livez").await;
+        wait_for_200(shell, node..=node, "/livez").await;
         shell.next(heading).await;
         let query = r#"'{service_name="shop"}' --token-file grafana.token"#;
         let query = shell.with_ports(&format!("millpond query {query} --node https://127.0.0.1:310{node}"));
-        prints(shell, &query, "between", 1).await;
+        wait_for_output(shell, &query, "between", 1).await;
     }
-    let member = Client::with(SOON, Credentials::new(showing(shell, "tls/read")));
-    let said = member.get(&url(shell, 4, "/livez?format=json")).await.unwrap().text();
-    assert_eq!(said, r#"{"membership":"member"}"#, "a member must not reveal its details to every client");
+    let member = Client::with_credentials(WAIT_TIMEOUT, Credentials::new(tls_config_for(shell, "tls/read")));
+    let message = member.get(&url(shell, 4, "/livez?format=json")).await.unwrap().text();
+    assert_eq!(message, r#"{"membership":"member"}"#, "a member must not reveal its details to every client");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_procedures_for_a_secured_cluster_work_as_written() {
     let directory = tempfile::tempdir().unwrap();
-    let of_page: Vec<u16> = (3101..=3104).chain(4101..=4104).chain([SYSLOG, FORWARD]).collect();
-    let (free, _held) = reserve_ports(of_page.len()).unwrap();
+    let documented_ports: Vec<u16> = (3101..=3104).chain(4101..=4104).chain([SYSLOG, FORWARD]).collect();
+    let (free, _held) = reserve_ports(documented_ports.len()).unwrap();
     let blocks = blocks().into_iter().filter(|block| block.heading != SECURING).collect();
-    let mut shell = Shell::new(directory.path(), blocks, of_page.into_iter().zip(free).collect());
+    let mut shell = Shell::new(directory.path(), blocks, documented_ports.into_iter().zip(free).collect());
     start(&mut shell).await;
     examples(&mut shell).await;
     renew_and_revoke(&mut shell).await;
     rotate(&mut shell).await;
     restore(&mut shell).await;
     replace_and_add(&mut shell).await;
-    assert_eq!(shell.left.front().map(|block| block.heading), None, "a procedure is not tested");
+    assert_eq!(shell.remaining.front().map(|block| block.heading), None, "a procedure is not tested");
 }
 
 /// Edits each node's file and restarts the node, one node at a time.
-async fn roll(world: &mut World, producers: &Producers, edit: impl Fn(u64, String) -> String) {
+async fn rolling_restart(world: &mut TestCluster, producers: &Producers, edit: impl Fn(u64, String) -> String) {
     for id in 1..=3 {
-        let file = world.folder.path().join(format!("node-{id}.toml"));
+        let file = world.dir.path().join(format!("node-{id}.toml"));
         fs::write(&file, edit(id, fs::read_to_string(&file).unwrap())).unwrap();
-        assert!(world.cluster.node(id).terminate(SOON).await.unwrap().success());
+        assert!(world.cluster.node(id).terminate(WAIT_TIMEOUT).await.unwrap().success());
         world.start_node(id).await;
-        producers.all_progress(SOON).await;
+        producers.wait_for_progress(WAIT_TIMEOUT).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_cluster_is_secured_as_written_and_loses_no_record() {
-    let mut world = World::prepare_shards(3, 4, "", "");
+    let mut world = TestCluster::prepare_shards(3, 4, "", "");
     world.start_all().await;
     let port = |id: u16| (3100 + id, world.url(id.into()).rsplit(':').next().unwrap().parse().unwrap());
     let ports: BTreeMap<u16, u16> = (1..=3).map(port).collect();
     let blocks = blocks().into_iter().filter(|block| block.heading == SECURING).collect();
-    let mut shell = Shell::new(world.folder.path(), blocks, ports);
+    let mut shell = Shell::new(world.dir.path(), blocks, ports);
     let load = Load { producers: 3, ..Load::light() };
     let producers = Producers::start(&world.cluster, load);
     let printed = shell.next(SECURING).await;
     let table = |id: u64| printed.split("[tls]").nth(id.try_into().unwrap()).unwrap().split("\n\n").next().unwrap();
-    roll(&mut world, &producers, |id, text| format!("{text}[tls]{}\n", table(id))).await;
+    rolling_restart(&mut world, &producers, |id, text| format!("{text}[tls]{}\n", table(id))).await;
     shell.next(SECURING).await;
-    assert!(shell.left.is_empty(), "a step is not tested");
+    assert!(shell.remaining.is_empty(), "a step is not tested");
     let before = producers.stop().await;
     world.verify(&before).await;
 
     let plain = world.url(1);
     world.cluster.nodes.iter_mut().for_each(|node| node.url = node.url.replace("http:", "https:"));
-    world.client = Client::with(SOON, world.cluster.credentials().unwrap());
-    let shipper = Client::with(SOON, world.cluster.credentials_of(shell.read("shipper.token").trim()).unwrap());
+    world.client = Client::with_credentials(WAIT_TIMEOUT, world.cluster.credentials().unwrap());
+    let shipper = Client::with_credentials(WAIT_TIMEOUT, world.cluster.token_credentials(shell.read("shipper.token").trim()).unwrap());
     let producers = Producers::resume(&world.cluster, load, shipper, &before);
-    roll(&mut world, &producers, |_, text| format!("authentication = true\n{}", text.replace("\"both\"", "\"only\"")))
+    rolling_restart(&mut world, &producers, |_, text| format!("authentication = true\n{}", text.replace("\"both\"", "\"only\"")))
         .await;
     world.verify(&producers.stop().await).await;
     assert!(!is_ready(&world.client, &plain).await);
-    let nobody = Client::with(SOON, world.cluster.credentials_of("").unwrap());
+    let nobody = Client::with_credentials(WAIT_TIMEOUT, world.cluster.token_credentials("").unwrap());
     assert_eq!(nobody.get(&format!("{}/api/v1/nodes", world.url(1))).await.unwrap().status, 401);
 }
 

@@ -11,13 +11,13 @@ mod references;
 
 use std::collections::BTreeSet;
 
-use harness::{MILLPOND, World};
+use harness::{MILLPOND, TestCluster};
 use hyper::Method;
 use millpond::cluster::Build;
 use millpond::config::Config;
 use millpond_actors::boot::boot;
 use millpond_actors::listeners::http::routes::{RequiredAccess, Routes};
-use millpond_actors::node::Running;
+use millpond_actors::node::NodeHandle;
 
 const PROMISED: &str = include_str!("promises.txt");
 const SETTINGS: &str = include_str!("../docs/CONFIG.md");
@@ -28,13 +28,13 @@ fn promised(kind: &str) -> BTreeSet<String> {
 }
 
 /// Asserts that the actual items of one kind equal the promised ones.
-fn compare(kind: &str, there: &BTreeSet<String>) {
+fn compare(kind: &str, actual: &BTreeSet<String>) {
     let promised = promised(kind);
     assert!(!promised.is_empty(), "promises.txt has no lines of kind `{kind}`");
     let lines = |set: Vec<&String>| set.into_iter().map(|line| format!("\n  {line}")).collect::<String>();
-    let gone = lines(promised.difference(there).collect());
+    let gone = lines(promised.difference(actual).collect());
     assert!(gone.is_empty(), "promised, but removed or changed:{gone}");
-    let new = lines(there.difference(&promised).collect());
+    let new = lines(actual.difference(&promised).collect());
     assert!(new.is_empty(), "new, add to tests/promises.txt:{new}");
 }
 
@@ -55,10 +55,10 @@ fn flag(line: &str) -> Option<String> {
     let words = line.trim_start();
     // Descriptions are indented further.
     let indent = line.len() - words.len();
-    let said = words.split("  ").next()?;
-    let long = said.find("--").map(|at| &said[at..]);
-    let argument = (said.starts_with('<') || said.starts_with('[')).then_some(said);
-    long.or(argument).filter(|_| indent <= 6).map(|said| said.trim_end_matches("...").to_owned())
+    let usage = words.split("  ").next()?;
+    let long = usage.find("--").map(|at| &usage[at..]);
+    let argument = (usage.starts_with('<') || usage.starts_with('[')).then_some(usage);
+    long.or(argument).filter(|_| indent <= 6).map(|usage| usage.trim_end_matches("...").to_owned())
 }
 
 /// Collects the flags and exit codes of a command and its subcommands.
@@ -115,7 +115,7 @@ fn all_promised_configuration_keys_exist_with_their_types() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_promised_routes_and_metrics_exist() {
-    let world = World::start(1, "").await;
+    let world = TestCluster::start(1, "").await;
     let text = world.get(1, "/metrics").await.text();
     let metrics = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")).map(|line| format!("metric {line}"));
     compare("metric", &metrics.collect());
@@ -134,7 +134,7 @@ async fn all_promised_routes_and_metrics_exist() {
 }
 
 /// Boots a single node in this process, and returns what `inspect` reads from it.
-async fn with_node<T>(inspect: impl FnOnce(&Running) -> T) -> T {
+async fn with_node<T>(inspect: impl FnOnce(&NodeHandle) -> T) -> T {
     let (dir, mut config) = (tempfile::tempdir().unwrap(), Config::single());
     config.node.data = dir.path().to_str().unwrap().to_owned();
     (config.node.http, config.node.peer) = ("127.0.0.1:0".parse().unwrap(), None);

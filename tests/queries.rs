@@ -7,22 +7,22 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use millpond::limits;
-use millpond_client::http::{Answer, Client, Pusher, StreamBody, encode};
+use millpond_client::http::{HttpResponse, Client, Pusher, StreamBody, encode};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::harness::{Load, Producers, SOON, World, now, wait_until};
+use crate::harness::{Load, Producers, WAIT_TIMEOUT, TestCluster, now, wait_until};
 
 /// The number of times that a client disconnects.
-const TIMES: usize = 20;
+const DISCONNECTS: usize = 20;
 /// The megabytes that a slow query reads. This takes seconds in a debug build, but stays well within the query deadline on a slow, busy
 /// host.
-const BULK: usize = 8;
+const BULK_MEGABYTES: usize = 8;
 /// Longer than any query may take.
-const PATIENCE: Duration = Duration::from_secs(70);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(70);
 /// A query with a high cost per record, so that a few megabytes take a long time.
-const SLOW: &str = r#"sum(count_over_time({app="bulk"} | logfmt | line_format "{{ regexReplaceAll \"([a-z]+)=([0-9]+)\" .msg \"${2}-${1}\" | upper }}" |~ "NOTHING[0-9]+$" [2h]))"#;
+const SLOW_QUERY: &str = r#"sum(count_over_time({app="bulk"} | logfmt | line_format "{{ regexReplaceAll \"([a-z]+)=([0-9]+)\" .msg \"${2}-${1}\" | upper }}" |~ "NOTHING[0-9]+$" [2h]))"#;
 
 fn escaped(text: &str) -> String {
     text.bytes().fold(String::new(), |out, byte| format!("{out}%{byte:02x}"))
@@ -35,10 +35,10 @@ fn range(query: &str) -> String {
     format!("/loki/api/v1/query_range?query={}&start={start}&end={}&step=10m", escaped(query), now + 1)
 }
 
-impl World {
+impl TestCluster {
     /// Stores about `megabytes` MB of logfmt lines, in one stream per megabyte.
     async fn store_bulk(&self, megabytes: usize) {
-        let mut pusher = Pusher::new(self.client.clone(), self.running(), 0, SOON);
+        let mut pusher = Pusher::new(self.client.clone(), self.running_urls(), 0, WAIT_TIMEOUT);
         let words: String = (0..100).map(|at| format!("key={at} ")).collect();
         for part in 0..megabytes {
             let mut stream = StreamBody::new(format!(r#"{{app="bulk",part="{part}"}}"#));
@@ -60,7 +60,7 @@ impl World {
     }
 
     /// Returns the memory that queries use on a node, and their limit, in bytes.
-    async fn held_on(&self, id: u64) -> (u64, u64) {
+    async fn query_memory_on(&self, id: u64) -> (u64, u64) {
         let metrics = self.get(id, "/metrics").await.text();
         let gauge = |name: &str| {
             let line = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix("{by=\"queries\"} "));
@@ -70,7 +70,7 @@ impl World {
     }
 
     /// Sends a request without reading the response.
-    async fn ask_unread(&self, id: u64, path: &str) -> TcpStream {
+    async fn request_without_reading(&self, id: u64, path: &str) -> TcpStream {
         let address = self.url(id).replace("http://", "");
         let mut socket = TcpStream::connect(&address).await.unwrap();
         socket.write_all(format!("GET {path} HTTP/1.1\r\nhost: {address}\r\n\r\n").as_bytes()).await.unwrap();
@@ -78,7 +78,7 @@ impl World {
     }
 
     /// Runs a small query `times` times, and returns the sorted latencies.
-    async fn ask_little(&self, id: u64, times: usize) -> Vec<Duration> {
+    async fn time_small_queries(&self, id: u64, times: usize) -> Vec<Duration> {
         let mut took = Vec::new();
         for _ in 0..times {
             let began = Instant::now();
@@ -90,15 +90,15 @@ impl World {
         took
     }
 
-    /// Returns, for each node, the time from `moment` until it was first seen idle. The nodes are polled continuously, so the error is at
+    /// Returns, for each node, the time from `since` until it was first seen idle. The nodes are polled continuously, so the error is at
     /// most one request.
-    async fn quiet_since(&self, moment: Instant) -> [Duration; 3] {
+    async fn time_until_idle(&self, since: Instant) -> [Duration; 3] {
         let quiet = async |id| {
             while self.running_on(id).await != (0, 0) {}
-            moment.elapsed()
+            since.elapsed()
         };
         let all = async { <[Duration; 3]>::from(tokio::join!(quiet(1), quiet(2), quiet(3))) };
-        timeout(SOON, all).await.expect("all queries and scans stop")
+        timeout(WAIT_TIMEOUT, all).await.expect("all queries and scans stop")
     }
 
     async fn running_anywhere(&self) -> Vec<(u64, u64)> {
@@ -112,18 +112,18 @@ impl World {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_query_over_heads_is_cancelled_on_all_nodes_when_its_client_disconnects() {
-    let world = World::start(3, "").await;
-    world.led_shards().await;
-    world.store_bulk(BULK).await;
-    clients_leave(&world).await;
+    let world = TestCluster::start(3, "").await;
+    world.wait_for_leaders().await;
+    world.store_bulk(BULK_MEGABYTES).await;
+    check_cancellation(&world).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_query_over_segments_is_cancelled_on_all_nodes_when_its_client_disconnects() {
-    let world = World::start(3, "\n[limits]\nhead_age_max = \"1s\"\n").await;
-    world.led_shards().await;
-    world.store_bulk(BULK).await;
-    wait_until("everything is sealed", SOON, || async {
+    let world = TestCluster::start(3, "\n[limits]\nhead_age_max = \"1s\"\n").await;
+    world.wait_for_leaders().await;
+    world.store_bulk(BULK_MEGABYTES).await;
+    wait_until("everything is sealed", WAIT_TIMEOUT, || async {
         let path = format!("{}&limit=1&explain=true", range(r#"{app="bulk"}"#));
         let answer: serde_json::Value = serde_json::from_slice(&world.get(1, &path).await.body).unwrap();
         let considered = &answer["data"]["explain"]["total"]["considered"];
@@ -131,21 +131,21 @@ async fn a_query_over_segments_is_cancelled_on_all_nodes_when_its_client_disconn
         if sealed { Ok(()) } else { Err(considered.to_string()) }
     })
     .await;
-    clients_leave(&world).await;
+    check_cancellation(&world).await;
 }
 
 /// Repeatedly measures how long a query keeps running after its client disconnects.
-async fn clients_leave(world: &World) {
-    let client = Client::new(PATIENCE);
+async fn check_cancellation(world: &TestCluster) {
+    let client = Client::new(QUERY_TIMEOUT);
     let began = Instant::now();
-    let whole = client.get(&format!("{}{}", world.url(1), range(SLOW))).await.unwrap();
+    let whole = client.get(&format!("{}{}", world.url(1), range(SLOW_QUERY))).await.unwrap();
     let took = began.elapsed();
     assert_eq!(whole.status, StatusCode::OK, "{}", whole.text());
 
     let (mut here, mut anywhere) = (Vec::new(), Vec::new());
-    for _ in 0..TIMES {
-        let socket = world.ask_unread(1, &range(SLOW)).await;
-        wait_until("the query runs on all nodes", SOON, || async {
+    for _ in 0..DISCONNECTS {
+        let socket = world.request_without_reading(1, &range(SLOW_QUERY)).await;
+        wait_until("the query runs on all nodes", WAIT_TIMEOUT, || async {
             let running = world.running_anywhere().await;
             let scanning = running.iter().filter(|(_, scans)| *scans > 0).count();
             if running[0].0 == 1 && scanning == 3 { Ok(()) } else { Err(format!("{running:?}")) }
@@ -153,24 +153,24 @@ async fn clients_leave(world: &World) {
         .await;
         let left = Instant::now();
         drop(socket);
-        let quiet = world.quiet_since(left).await;
+        let quiet = world.time_until_idle(left).await;
         here.push(quiet[0]);
         anywhere.extend(quiet.into_iter().max());
     }
     let metrics = world.get(1, "/metrics").await.text();
-    let counted = |line: &&str| line.contains("kind=\"range\"") && line.ends_with(&format!(" {TIMES}"));
+    let counted = |line: &&str| line.contains("kind=\"range\"") && line.ends_with(&format!(" {DISCONNECTS}"));
     let left = metrics.lines().filter(|line| line.contains("status=\"499\"")).any(|line| counted(&line));
     assert!(left, "the queries must be counted as cancelled: {metrics}");
     let [here, anywhere] = [here, anywhere].map(|mut times| {
         times.sort_unstable();
         times
     });
-    let median = anywhere[TIMES / 2];
+    let median = anywhere[DISCONNECTS / 2];
     println!(
         "the full query took {took:?}; after a disconnect it stopped on the coordinator in {:?} and on all nodes in {median:?} \
-         (medians of {TIMES}); the slowest took {:?}",
-        here[TIMES / 2],
-        anywhere[TIMES - 1]
+         (medians of {DISCONNECTS}); the slowest took {:?}",
+        here[DISCONNECTS / 2],
+        anywhere[DISCONNECTS - 1]
     );
     // An idle host takes a few tens of milliseconds. The limit allows for a busy one.
     assert!(median < Duration::from_secs(1).min(took / 2), "{anywhere:?} of {took:?}");
@@ -178,7 +178,7 @@ async fn clients_leave(world: &World) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_do_not_read_stay_within_the_query_memory_limit_and_block_no_other_query() {
-    let world = World::start(1, "").await;
+    let world = TestCluster::start(1, "").await;
     world.store(1, r#"{app="little"}"#, &["a few words".to_owned()]).await;
     let long: Vec<String> = (0..30).map(|number| format!("{number} {}", "long ".repeat(40_000))).collect();
     for _ in 0..6 {
@@ -187,14 +187,14 @@ async fn clients_that_do_not_read_stay_within_the_query_memory_limit_and_block_n
     let path = format!("{}&limit=5000", range(r#"{app="long"}"#));
     let mut clients = Vec::new();
     for _ in 0..10 {
-        clients.push(world.ask_unread(1, &path).await);
+        clients.push(world.request_without_reading(1, &path).await);
     }
     let (mut most, mut took) = (0, Vec::new());
     for _ in 0..50 {
-        let (held, planned) = world.held_on(1).await;
+        let (held, planned) = world.query_memory_on(1).await;
         assert!(held <= planned, "{held} of {planned}");
         most = most.max(held);
-        took.extend(world.ask_little(1, 2).await);
+        took.extend(world.time_small_queries(1, 2).await);
     }
     took.sort_unstable();
     let resident = world.cluster.nodes[0].resident_bytes().unwrap().1;
@@ -202,8 +202,8 @@ async fn clients_that_do_not_read_stay_within_the_query_memory_limit_and_block_n
     assert!(most > 30 << 20 && resident < limits::MEMORY_BYTES, "{most} {resident}");
     assert!(took[took.len() / 2] < Duration::from_millis(500), "{took:?}");
     drop(clients);
-    wait_until("all query memory is released", SOON, || async {
-        let (held, _) = world.held_on(1).await;
+    wait_until("all query memory is released", WAIT_TIMEOUT, || async {
+        let (held, _) = world.query_memory_on(1).await;
         if held == 0 { Ok(()) } else { Err(held.to_string()) }
     })
     .await;
@@ -211,21 +211,21 @@ async fn clients_that_do_not_read_stay_within_the_query_memory_limit_and_block_n
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_small_query_does_not_wait_for_heavy_ones_and_the_concurrency_limit_holds() {
-    let world = World::start(1, "\n[limits]\nqueries_running_max = 2\n").await;
+    let world = TestCluster::start(1, "\n[limits]\nqueries_running_max = 2\n").await;
     world.store(1, r#"{app="little"}"#, &["a few words".to_owned()]).await;
-    world.store_bulk(2 * BULK).await;
+    world.store_bulk(2 * BULK_MEGABYTES).await;
     let mut heavy = Vec::new();
     for _ in 0..8 {
-        heavy.push(world.ask_unread(1, &range(SLOW)).await);
+        heavy.push(world.request_without_reading(1, &range(SLOW_QUERY)).await);
     }
-    wait_until("heavy queries run", SOON, || async {
+    wait_until("heavy queries run", WAIT_TIMEOUT, || async {
         let running = world.running_on(1).await;
         if running.0 == 2 { Ok(()) } else { Err(format!("{running:?}")) }
     })
     .await;
     let mut took = Vec::new();
     for _ in 0..20 {
-        took.extend(world.ask_little(1, 1).await);
+        took.extend(world.time_small_queries(1, 1).await);
         let running = world.running_on(1).await;
         assert!(running.0 <= 2 && running.1 > 0, "{running:?}");
     }
@@ -235,20 +235,20 @@ async fn a_small_query_does_not_wait_for_heavy_ones_and_the_concurrency_limit_ho
 }
 
 /// Returns the shard that an error message mentions.
-fn named_shard(answer: &Answer) -> Option<u32> {
+fn named_shard(answer: &HttpResponse) -> Option<u32> {
     let text = answer.text();
     let (_, rest) = text.split_once("shard-")?;
-    rest.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()
+    rest.split(|character: char| !character.is_ascii_digit()).next()?.parse().ok()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_query_over_leaderless_shards_fails_quickly_and_names_a_shard() {
-    let mut world = World::start(3, "").await;
+    let mut world = TestCluster::start(3, "").await;
     world.store(3, r#"{app="x"}"#, &["here".to_owned()]).await;
     for id in [1, 2] {
         world.cluster.node(id).kill().unwrap();
     }
-    let client = Client::new(PATIENCE);
+    let client = Client::new(QUERY_TIMEOUT);
     for query in [r#"{app="x"}"#, r#"sum(rate({app="x"}[5m]))"#] {
         let began = Instant::now();
         let answer = client.get(&format!("{}{}", world.url(3), range(query))).await.unwrap();
@@ -270,7 +270,7 @@ async fn a_query_over_leaderless_shards_fails_quickly_and_names_a_shard() {
 }
 
 /// Runs queries until `stop` is set. Returns the number of successful responses, or the first error.
-async fn ask_on(client: Client, nodes: Vec<String>, at: usize, stop: Arc<AtomicBool>) -> Result<u64, String> {
+async fn query_until_stopped(client: Client, nodes: Vec<String>, at: usize, stop: Arc<AtomicBool>) -> Result<u64, String> {
     let queries = [
         r#"{service_name="producer"}"#.to_owned(),
         format!(r#"{{service_name="producer",producer="{}"}} |= "seq=""#, at % 16),
@@ -299,17 +299,17 @@ async fn ask_on(client: Client, nodes: Vec<String>, at: usize, stop: Arc<AtomicB
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sixty_four_query_clients_succeed_during_ingest_within_the_memory_limit() {
     const CLIENTS: usize = 64;
-    let world = World::start(3, "").await;
-    world.led_shards().await;
-    let producers = Producers::start(&world.cluster, Load::even());
-    producers.all_progress(SOON).await;
+    let world = TestCluster::start(3, "").await;
+    world.wait_for_leaders().await;
+    let producers = Producers::start(&world.cluster, Load::fixed_rate());
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
     let stop = Arc::new(AtomicBool::new(false));
-    let client = Client::new(PATIENCE);
+    let client = Client::new(QUERY_TIMEOUT);
     let nodes = world.cluster.urls();
-    let ask = |at| tokio::spawn(ask_on(client.clone(), nodes.clone(), at, Arc::clone(&stop)));
+    let ask = |at| tokio::spawn(query_until_stopped(client.clone(), nodes.clone(), at, Arc::clone(&stop)));
     let clients: Vec<_> = (0..CLIENTS).map(ask).collect();
     sleep(Duration::from_secs(15)).await;
-    producers.all_progress(SOON).await;
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
     stop.store(true, Ordering::SeqCst);
     let mut answers = Vec::new();
     for client in clients {
@@ -328,8 +328,8 @@ fn text(output: &Output) -> String {
 }
 
 /// Starts a node with four records in two streams, one per log level.
-async fn with_records() -> World {
-    let world = World::start(1, "").await;
+async fn with_records() -> TestCluster {
+    let world = TestCluster::start(1, "").await;
     for (level, lines) in [("error", &["one", "two"]), ("info", &["three", "four"])] {
         let lines: Vec<String> = lines.iter().map(|line| (*line).to_owned()).collect();
         world.store(1, &format!(r#"{{service_name="x",level="{level}"}}"#), &lines).await;
@@ -362,10 +362,10 @@ async fn results_are_printed_as_lines_a_table_a_chart_or_json() {
     }
     let numbers = r#"sum by (level) (count_over_time({service_name="x"}[1h]))"#;
     let table = query(&[numbers, "--step", "30m"]).await;
-    let head =
+    let header =
         |table: &str| -> Vec<String> { table.lines().next().unwrap().split_whitespace().map(str::to_owned).collect() };
     assert_eq!(
-        head(&table),
+        header(&table),
         ["time", "series", "value"],
         "piped output must be a table, with one row per single-point series"
     );
@@ -374,7 +374,7 @@ async fn results_are_printed_as_lines_a_table_a_chart_or_json() {
     let ahead = r#"sum by (level) (count_over_time({service_name="x"}[1h] offset -1h))"#;
     let table = query(&[ahead, "--step", "15m"]).await;
     assert_eq!(
-        head(&table),
+        header(&table),
         ["time", r#"{level="error"}"#, r#"{level="info"}"#],
         "series with several points must get one column each"
     );
@@ -389,7 +389,7 @@ async fn results_are_printed_as_lines_a_table_a_chart_or_json() {
     assert!(one.starts_with(&format!("{sum}\n")) && one.contains("max 4  last 4 at "), "{one}");
     for wrong in [&[records, "--output", "chart"][..], &[numbers, "--instant", "--output", "chart"]] {
         let arguments = [&["query", "--node", url.as_str()][..], wrong].concat();
-        assert!(world.run_in_vain(&arguments).await.contains("a chart requires a"));
+        assert!(world.run_failing(&arguments).await.contains("a chart requires a"));
     }
 }
 
@@ -404,11 +404,11 @@ async fn an_empty_search_fails_only_with_fail_empty() {
     let (found, nothing, wrong) = (r#"{service_name="x"}"#, r#"{service_name="y"}"#, "{");
     assert_eq!(code(&["query", nothing]).await, 0);
     assert_eq!(code(&["query", wrong]).await, 1);
-    for asked in [&["query"][..], &["query", "--json"], &["series"]] {
-        let with = |text: &'static str| [asked, &[text, "--fail-empty"]].concat();
-        assert_eq!(code(&with(found)).await, 0, "{asked:?}");
-        assert_eq!(code(&with(nothing)).await, 1, "{asked:?}");
-        assert_eq!(code(&with(wrong)).await, 2, "{asked:?}");
+    for request in [&["query"][..], &["query", "--json"], &["series"]] {
+        let with = |text: &'static str| [request, &[text, "--fail-empty"]].concat();
+        assert_eq!(code(&with(found)).await, 0, "{request:?}");
+        assert_eq!(code(&with(nothing)).await, 1, "{request:?}");
+        assert_eq!(code(&with(wrong)).await, 2, "{request:?}");
     }
     assert_eq!(code(&["labels", "nothing", "--fail-empty"]).await, 1);
     assert_eq!(code(&["labels", "service_name", "--fail-empty"]).await, 0);
@@ -434,8 +434,8 @@ async fn labels_and_series_are_listed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn explain_lists_the_replicas_and_their_read_statistics() {
-    let world = World::start(3, "").await;
-    world.led_shards().await;
+    let world = TestCluster::start(3, "").await;
+    world.wait_for_leaders().await;
     let stored = world.store(1, r#"{app="x"}"#, &["here".to_owned()]).await;
     let query = r#"{app="x"} |= "here""#;
     let answer = world.get(2, &format!("{}&explain=true", range(query))).await;
@@ -444,17 +444,17 @@ async fn explain_lists_the_replicas_and_their_read_statistics() {
     assert_eq!(explain["total"]["read"]["records"], 1, "{explain}");
     let shards = explain["shards"].as_array().unwrap();
     assert_eq!(shards.len(), limits::SHARDS as usize);
-    let leaders = world.led_shards().await;
+    let leaders = world.wait_for_leaders().await;
     for (shard, view) in shards.iter().zip(&leaders) {
         assert_eq!(shard["shard"], format!("shard-{}", view.shard));
         assert_eq!(shard["replicas"][0]["role"], "leader", "{shard}");
         assert_eq!(shard["read"]["batches"], u64::from(stored.contains(&view.shard)), "{shard}");
         assert!(shard["time"]["askedSeconds"].as_f64().unwrap() > 0.0, "{shard}");
     }
-    let told = world.run(&["query", query, "--explain", "--node", &world.url(2)]).await;
-    assert!(told.starts_with(&format!("{query}\nanswered in ")), "{told}");
-    assert!(told.contains(&format!("  shard-{}, leader on node ", stored[0])), "{told}");
-    assert!(told.contains("15 shards with nothing stored"), "{told}");
+    let output = world.run(&["query", query, "--explain", "--node", &world.url(2)]).await;
+    assert!(output.starts_with(&format!("{query}\nanswered in ")), "{output}");
+    assert!(output.contains(&format!("  shard-{}, leader on node ", stored[0])), "{output}");
+    assert!(output.contains("15 shards with nothing stored"), "{output}");
     let plain = world.get(2, &range(query)).await.text();
     assert!(!plain.contains("explain"), "the explanation must appear only on request: {plain}");
 }

@@ -62,7 +62,7 @@ async fn the_metrics_page_lists_exactly_the_registered_metrics_with_their_types(
         let (name, rest) = row.split_once("` | ")?;
         Some(format!("{name} {}", rest.split_once(' ')?.0))
     });
-    let families = with_node(|node| node.site().metrics.families()).await;
+    let families = with_node(|node| node.context().metrics.families()).await;
     let actual = families.iter().map(|family| {
         let suffix = if family.kind == "counter" { "_total" } else { "" };
         format!("{}{suffix} {}", family.name, family.kind)

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::harness::{Load, Producers, REHOMED_WITHIN, SOON, Watch, World, wait_until};
+use crate::harness::{Load, Producers, REHOME_TIMEOUT, WAIT_TIMEOUT, MoveWatcher, TestCluster, wait_until};
 use millpond_actors::testbed::observe;
 use tokio::time::Instant;
 
@@ -15,21 +15,21 @@ const SEAL_EARLY: &str = "[limits]\nhead_age_max = \"2s\"\n";
 /// The largest difference in replica or leader count between the nodes of a balanced cluster.
 const SPREAD_MAX: usize = 2;
 /// The longest that a request may take, from first attempt to acknowledgement, while a node is drained and removed.
-const UNNOTICED: Duration = Duration::from_secs(5);
+const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The CLI output expected during moves: a description, and the command name and substrings that one line must contain.
-const SHOWN: [(&str, &[&str]); 4] = [
+const EXPECTED_OUTPUT: [(&str, &[&str]); 4] = [
     ("the placer's moves in the tree", &["tree", "moves=shard-", "(rehome): "]),
     ("a transfer in the tree", &["tree", "copy="]),
     ("the moves of `node list`", &["node list", "move ", "(rehome): "]),
     ("the moves of `status`", &["status", "move ", "(rehome): "]),
 ];
 
-impl World {
+impl TestCluster {
     /// Waits until replica and leader counts differ by at most [`SPREAD_MAX`] between nodes, and no move is in progress.
-    async fn even(&self, ask: u64, on: &BTreeSet<u64>) {
-        wait_until("replicas and leaders are balanced", REHOMED_WITHIN, || async {
-            let shards = observe::shards(&self.client, &self.url(ask)).await.map_err(|error| error.to_string())?;
+    async fn wait_until_balanced(&self, via: u64, on: &BTreeSet<u64>) {
+        wait_until("replicas and leaders are balanced", REHOME_TIMEOUT, || async {
+            let shards = observe::shards(&self.client, &self.url(via)).await.map_err(|error| error.to_string())?;
             let none: BTreeMap<u64, usize> = on.iter().map(|node| (*node, 0)).collect();
             let (mut replicas, mut leaders) = (none.clone(), none);
             for shard in &shards {
@@ -38,8 +38,8 @@ impl World {
             }
             let spread = |of: &BTreeMap<u64, usize>| of.values().max().unwrap() - of.values().min().unwrap();
             let seen = format!("replicas {replicas:?}, leaders {leaders:?}");
-            let even = !shards.is_empty() && spread(&replicas) <= SPREAD_MAX && spread(&leaders) <= SPREAD_MAX;
-            if even && self.members(ask).await?.moves.is_empty() { Ok(()) } else { Err(seen) }
+            let wait_until_balanced = !shards.is_empty() && spread(&replicas) <= SPREAD_MAX && spread(&leaders) <= SPREAD_MAX;
+            if wait_until_balanced && self.members(via).await?.moves.is_empty() { Ok(()) } else { Err(seen) }
         })
         .await;
     }
@@ -47,50 +47,50 @@ impl World {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_move_when_a_node_is_lost_added_or_drained() {
-    let mut world = World::prepare_shards(4, 8, SEAL_EARLY, GRACE);
+    let mut world = TestCluster::prepare_shards(4, 8, SEAL_EARLY, GRACE);
     world.start_all().await;
-    let producers = Producers::start(&world.cluster, Load::even());
-    producers.all_progress(SOON).await;
+    let producers = Producers::start(&world.cluster, Load::fixed_rate());
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
     let began = Instant::now();
 
     // Lose node 2 permanently, under load.
     world.cluster.node(2).kill().unwrap();
-    let watch = Watch::start(world.running());
-    producers.all_progress(SOON).await;
-    world.all_homed(1, 3, &[1, 3, 4].into()).await;
+    let watch = MoveWatcher::start(world.running_urls());
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
+    world.wait_for_placement(1, 3, &[1, 3, 4].into()).await;
     let shown = watch.stop().await;
-    for (what, words) in SHOWN {
+    for (what, words) in EXPECTED_OUTPUT {
         let sample = shown.iter().find(|line| words.iter().all(|word| line.contains(word)));
         println!("{what}: {}", sample.unwrap_or_else(|| panic!("{what} was never shown: {shown:#?}")));
     }
     println!("re-replicated after {:?}", began.elapsed());
-    producers.all_progress(SOON).await;
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
 
     // Add a fifth node, and remove the lost one from the membership.
-    let fifth = world.newcomer();
+    let fifth = world.prepare_extra_node();
     world.cluster.node(fifth).start().unwrap();
     let (to, new) = (world.url(1), world.url(fifth));
-    wait_until("the new node responds", SOON, || world.who(fifth)).await;
+    wait_until("the new node responds", WAIT_TIMEOUT, || world.node_report(fifth)).await;
     println!("{}", world.run(&["node", "add", &new, "--to", &to]).await);
     println!("{}", world.run(&["rebalance", "--node", &to]).await);
-    world.even(1, &[1, 3, 4, 5].into()).await;
+    world.wait_until_balanced(1, &[1, 3, 4, 5].into()).await;
     println!("balanced after {:?}", began.elapsed());
     println!("{}", world.run(&["node", "remove", "2", "--node", &to]).await);
-    producers.all_progress(SOON).await;
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
 
     // Drain and remove node 3.
-    producers.worst();
+    producers.take_worst();
     println!("{}", world.run(&["node", "drain", "3", "--node", &to]).await);
     println!("{}", world.run(&["node", "remove", "3", "--node", &to]).await);
-    producers.all_progress(SOON).await;
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
     // The node learns that it was removed, and exits because its data directory no longer belongs to a cluster.
-    let status = world.cluster.node(3).exit(SOON).await.unwrap();
+    let status = world.cluster.node(3).exit(WAIT_TIMEOUT).await.unwrap();
     assert_eq!(status.code(), Some(76), "{}", world.cluster.node(3).log_tail());
-    producers.all_progress(SOON).await;
-    let worst = producers.worst();
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
+    let worst = producers.take_worst();
     println!("{:?} after the loss; worst request during the drain and removal: {worst:?}", began.elapsed());
-    world.all_homed(1, 3, &[1, 4, 5].into()).await;
+    world.wait_for_placement(1, 3, &[1, 4, 5].into()).await;
     let produced = producers.stop().await;
     world.verify(&produced).await;
-    assert!(worst.attempts <= 2 && worst.took <= UNNOTICED, "{worst:?}");
+    assert!(worst.attempts <= 2 && worst.took <= REQUEST_TIME_MAX, "{worst:?}");
 }

@@ -17,26 +17,26 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use harness::{Load, Producers, SOON, World, wait_until};
+use harness::{Load, Producers, WAIT_TIMEOUT, TestCluster, wait_until};
 use hyper::Method;
 use millpond::cluster::Build;
-use millpond::id::Level;
+use millpond::id::ClusterVersion;
 use millpond_actors::boot::boot_at;
 use millpond_actors::clock::Clock;
 use millpond_actors::host::settings;
 use millpond_actors::testbed::observe::is_ready;
-use millpond_client::http::{Answer, Client};
+use millpond_client::http::{HttpResponse, Client};
 use release::{RELEASES, Release, old_binaries, this_build};
 use serde_json::{Value, json};
 
 /// The longest that a request may take during a graceful rolling restart.
-const UNNOTICED: Duration = Duration::from_secs(5);
+const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 /// The maximum number of streams per tenant in a shard.
 const STREAMS_MAX: usize = millpond::limits::STREAMS_PER_TENANT_MAX;
 const PUSH: &str = "/loki/api/v1/push";
 const JSON: (&str, &str) = ("content-type", "application/json");
 
-impl World {
+impl TestCluster {
     async fn json(&self, id: u64, path: &str) -> Value {
         let response = self.get(id, path).await;
         assert_eq!(response.status, 200, "{path}: {}", response.text());
@@ -75,7 +75,7 @@ fn content(record: &Value) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_data_directory_of_a_release_opens_with_all_records() {
     for release in &RELEASES {
-        let mut world = release.stored();
+        let mut world = release.prepare_node();
         world.switch_to(1, this_build()).await;
         let (found, expected) = (world.records(2).await, release.expected());
         assert_eq!(found.len(), expected.len(), "{}", release.commit);
@@ -90,10 +90,10 @@ async fn the_data_directory_of_a_release_opens_with_all_records() {
 async fn the_backup_of_a_release_is_restored_with_all_records() {
     for release in &RELEASES {
         let Some(backed_up) = release.backed_up else { continue };
-        let mut world = World::prepare_single(3);
+        let mut world = TestCluster::prepare_single(3);
         world.start_all().await;
-        release.extract("backup.tar.zst", world.folder.path());
-        let from = format!("file://{}", world.folder.path().join("backup").display());
+        release.extract("backup.tar.zst", world.dir.path());
+        let from = format!("file://{}", world.dir.path().join("backup").display());
         world.run(&["restore", "--from", &from, "--to", &world.url(1)]).await;
 
         let in_backup = |record: &&Value| {
@@ -113,8 +113,8 @@ async fn the_backup_of_a_release_is_restored_with_all_records() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_tokens_and_tenant_limits_that_a_release_stored_are_kept() {
-    for release in RELEASES.iter().filter(|release| release.level >= Level::ACCESS) {
-        let mut world = release.stored();
+    for release in RELEASES.iter().filter(|release| release.cluster_version >= ClusterVersion::ACCESS) {
+        let mut world = release.prepare_node();
         world.switch_to(1, this_build()).await;
         let tokens = world.json(1, "/api/v1/tokens").await;
         let grant = |token: &Value| json!(["name", "roles", "tenants", "select", "expires"].map(|key| &token[key]));
@@ -129,18 +129,18 @@ async fn the_tokens_and_tenant_limits_that_a_release_stored_are_kept() {
         assert_eq!((&limits["rate_bytes"], &limits["streams"]), (&json!(2_000_000), &json!(500)));
 
         // The limit applies to each of the two shards, and only to that tenant.
-        let crowd = streams((0..1_200).map(|at| format!("a{at}")));
-        let refused = world.post_with(1, PUSH, &[JSON, ("x-scope-orgid", "acme")], crowd.clone()).await;
+        let many_streams = streams((0..1_200).map(|at| format!("a{at}")));
+        let refused = world.post_with(1, PUSH, &[JSON, ("x-scope-orgid", "acme")], many_streams.clone()).await;
         assert!(refused.status.is_client_error() && refused.text().contains("streams"), "{}", refused.text());
-        assert_eq!(world.post_with(1, PUSH, &[JSON, ("x-scope-orgid", "other")], crowd).await.status, 204);
+        assert_eq!(world.post_with(1, PUSH, &[JSON, ("x-scope-orgid", "other")], many_streams).await.status, 204);
     }
 }
 
 /// A clock with a fixed time.
 #[derive(Debug)]
-struct Stopped(i64);
+struct StoppedClock(i64);
 
-impl Clock for Stopped {
+impl Clock for StoppedClock {
     fn now(&self) -> i64 {
         self.0
     }
@@ -150,11 +150,11 @@ impl Clock for Stopped {
 async fn an_idempotency_key_stored_by_a_release_is_remembered_for_a_day() {
     for release in &RELEASES {
         for (later, known) in [(0, true), (2, false)] {
-            let world = release.stored();
-            let config = settings::load(Some(&world.folder.path().join("node-1.toml")), |_| {}).unwrap();
+            let world = release.prepare_node();
+            let config = settings::load(Some(&world.dir.path().join("node-1.toml")), |_| {}).unwrap();
             let now = (release.stored_at + later * 86_400) * 1_000_000_000;
-            let running = boot_at(config, Build::default(), Arc::new(Stopped(now))).await.unwrap();
-            wait_until("the node is ready", SOON, || async {
+            let running = boot_at(config, Build::default(), Arc::new(StoppedClock(now))).await.unwrap();
+            wait_until("the node is ready", WAIT_TIMEOUT, || async {
                 if is_ready(&world.client, &world.url(1)).await { Ok(()) } else { Err("not yet".to_owned()) }
             })
             .await;
@@ -178,7 +178,7 @@ fn streams(names: impl Iterator<Item = String>) -> String {
     json!({ "streams": streams }).to_string()
 }
 
-impl World {
+impl TestCluster {
     /// Pushes `line` to ten existing streams and one stream over the limit. Returns the response, and whether the line was stored.
     async fn push_one_too_many(&self, id: u64, line: &str) -> (String, bool) {
         let headers = [JSON, ("x-scope-orgid", "crowd")];
@@ -190,23 +190,23 @@ impl World {
         (response.text(), found.text().contains(line))
     }
 
-    /// Restarts a node with `binary`, and checks that no request took longer than [`UNNOTICED`].
-    async fn switch_unnoticed(&mut self, id: u64, binary: &Path, producers: &Producers) {
-        producers.worst();
+    /// Restarts a node with `binary`, and checks that no request took longer than [`REQUEST_TIME_MAX`].
+    async fn switch_under_load(&mut self, id: u64, binary: &Path, producers: &Producers) {
+        producers.take_worst();
         self.switch_to(id, binary).await;
-        producers.all_progress(SOON).await;
-        let worst = producers.worst();
-        assert!(worst.took <= UNNOTICED, "node {id}, {}: {worst:?}", binary.display());
+        producers.wait_for_progress(WAIT_TIMEOUT).await;
+        let worst = producers.take_worst();
+        assert!(worst.took <= REQUEST_TIME_MAX, "node {id}, {}: {worst:?}", binary.display());
     }
 
     /// Returns the cluster version. The first release does not report it.
-    async fn level(&self) -> Level {
-        serde_json::from_value(self.json(1, "/api/v1/nodes").await["upgrade"]["level"].take()).unwrap_or(Level::FIRST)
+    async fn cluster_version(&self) -> ClusterVersion {
+        serde_json::from_value(self.json(1, "/api/v1/nodes").await["upgrade"]["level"].take()).unwrap_or(ClusterVersion::FIRST)
     }
 }
 
 /// Returns the restarts of a rolling upgrade in which the first upgraded node is rolled back once.
-fn rolling(old: &Path) -> [(u64, &Path); 5] {
+fn rolling_upgrade_steps(old: &Path) -> [(u64, &Path); 5] {
     [(3, this_build()), (3, old), (3, this_build()), (1, this_build()), (2, this_build())]
 }
 
@@ -214,25 +214,25 @@ fn rolling(old: &Path) -> [(u64, &Path); 5] {
 #[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
 async fn a_cluster_of_a_release_is_upgraded_node_by_node_and_enables_new_features_only_afterwards() {
     for old in old_binaries() {
-        let mut world = World::start_with(&old, |plan| plan.shards = 1).await;
+        let mut world = TestCluster::start_with(&old, |plan| plan.shards = 1).await;
         let producers = Producers::start(&world.cluster, Load::light());
-        producers.all_progress(SOON).await;
-        let level = world.level().await;
-        let crowd = streams((0..STREAMS_MAX).map(|at| format!("a{at}")));
-        assert_eq!(world.post_with(1, PUSH, &[JSON, ("x-scope-orgid", "crowd")], crowd).await.status, 204);
-        for (step, (id, binary)) in rolling(&old).into_iter().enumerate() {
-            world.switch_unnoticed(id, binary, &producers).await;
+        producers.wait_for_progress(WAIT_TIMEOUT).await;
+        let cluster_version = world.cluster_version().await;
+        let many_streams = streams((0..STREAMS_MAX).map(|at| format!("a{at}")));
+        assert_eq!(world.post_with(1, PUSH, &[JSON, ("x-scope-orgid", "crowd")], many_streams).await.status, 204);
+        for (step, (id, binary)) in rolling_upgrade_steps(&old).into_iter().enumerate() {
+            world.switch_under_load(id, binary, &producers).await;
             // Below that cluster version, a node that runs the release could not tell which records were skipped.
             let (response, stored) = world.push_one_too_many(id, &format!("step{step}")).await;
-            assert_eq!(stored, level >= Level::PARTS, "cluster version {level}, step {step}: {response}");
+            assert_eq!(stored, cluster_version >= ClusterVersion::PARTIAL_BATCHES, "cluster version {cluster_version}, step {step}: {response}");
         }
-        assert_eq!(world.level().await, level);
+        assert_eq!(world.cluster_version().await, cluster_version);
         let at = ["--node", &world.url(1)];
         let list = world.run(&[&["node", "list"], &at[..]].concat()).await;
-        let advice = format!("cluster version {level} of {}: run `millpond upgrade finish`", Level::NEWEST);
-        assert_eq!(list.contains(&advice), level < Level::NEWEST, "{list}");
+        let advice = format!("cluster version {cluster_version} of {}: run `millpond upgrade finish`", ClusterVersion::NEWEST);
+        assert_eq!(list.contains(&advice), cluster_version < ClusterVersion::NEWEST, "{list}");
         world.run(&[&["upgrade", "finish"], &at[..]].concat()).await;
-        wait_until("partial writes are stored after the upgrade is finished", SOON, || async {
+        wait_until("partial writes are stored after the upgrade is finished", WAIT_TIMEOUT, || async {
             let (response, stored) = world.push_one_too_many(3, "finished").await;
             if stored && response.contains("{app=\"excess\"") { Ok(()) } else { Err(response) }
         })
@@ -242,7 +242,7 @@ async fn a_cluster_of_a_release_is_upgraded_node_by_node_and_enables_new_feature
     }
 }
 
-impl World {
+impl TestCluster {
     /// Creates a token through node 1, and returns its secret.
     async fn create_token(&self, request: Value) -> String {
         let response = self.post_with(1, "/api/v1/tokens", &[JSON], request.to_string()).await;
@@ -251,8 +251,8 @@ impl World {
     }
 
     /// Sends a request with a token: a POST if there is a body, otherwise a GET.
-    async fn with_token(&self, id: u64, token: &str, path: &str, body: String) -> Answer {
-        let client = Client::with(Duration::from_secs(15), self.cluster.credentials_of(token).unwrap());
+    async fn with_token(&self, id: u64, token: &str, path: &str, body: String) -> HttpResponse {
+        let client = Client::with_credentials(Duration::from_secs(15), self.cluster.token_credentials(token).unwrap());
         let method = if body.is_empty() { Method::GET } else { Method::POST };
         client.request(method, &format!("{}{path}", self.url(id)), &[JSON], body.into()).await.unwrap()
     }
@@ -263,18 +263,18 @@ impl World {
 #[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
 async fn the_tokens_and_certificates_of_a_release_authenticate_during_and_after_an_upgrade() {
     const SEARCH: &str = "/loki/api/v1/query_range?query=%7Bapp%3D~%22.%2B%22%7D";
-    let old = Release::of("08dfb7d").binary();
-    let mut world = World::start_with(&old, |plan| (plan.shards, plan.secure) = (1, true)).await;
+    let old = Release::by_commit("08dfb7d").binary();
+    let mut world = TestCluster::start_with(&old, |plan| (plan.shards, plan.secure) = (1, true)).await;
     let writer = world.create_token(json!({"name": "writer", "roles": ["write"], "tenants": ["acme"]})).await;
     let reader = json!({"name": "reader", "roles": ["read"], "tenants": ["acme"], "select": "{app=~\"shown.*\"}"});
     let reader = world.create_token(reader).await;
     let revoked = world.create_token(json!({"name": "revoked", "roles": ["read"]})).await;
     assert!(world.post_with(1, "/api/v1/tokens/revoked/revoke", &[JSON], "{}").await.status.is_success());
 
-    let check = async |world: &World, id: u64, step: &str| {
+    let check = async |world: &TestCluster, id: u64, step: &str| {
         let push = streams([format!("shown-{step}"), format!("hidden-{step}")].into_iter());
         // A node can be ready before it has applied the latest metadata commands.
-        wait_until("the tokens are accepted or rejected as before", SOON, || async {
+        wait_until("the tokens are accepted or rejected as before", WAIT_TIMEOUT, || async {
             let stored = world.with_token(id, &writer, PUSH, push.clone()).await;
             let found = world.with_token(id, &reader, SEARCH, String::new()).await.text();
             assert!(!found.contains("hidden"), "{found}");
@@ -285,11 +285,11 @@ async fn the_tokens_and_certificates_of_a_release_authenticate_during_and_after_
         .await;
         assert_eq!(world.with_token(id, &reader, PUSH, push).await.status, 403);
     };
-    for (step, (id, binary)) in rolling(&old).into_iter().enumerate() {
+    for (step, (id, binary)) in rolling_upgrade_steps(&old).into_iter().enumerate() {
         world.switch_to(id, binary).await;
         check(&world, id, &step.to_string()).await;
     }
-    wait_until("the upgrade is finished", SOON, || async {
+    wait_until("the upgrade is finished", WAIT_TIMEOUT, || async {
         let finished = world.post_with(1, "/api/v1/upgrade/finish", &[JSON], "{}").await;
         if finished.status.is_success() { Ok(()) } else { Err(finished.text()) }
     })
@@ -298,19 +298,19 @@ async fn the_tokens_and_certificates_of_a_release_authenticate_during_and_after_
 }
 
 /// Returns node settings with this TLS mode, and with authentication on or off.
-fn speaking(mode: &str, asks: bool) -> String {
+fn tls_settings(mode: &str, authentication: bool) -> String {
     format!(
-        "authentication = {asks}\n[tls]\ncertificate = \"tls/node-{{id}}.pem\"\nkey = \"tls/node-{{id}}.key\"\n\
+        "authentication = {authentication}\n[tls]\ncertificate = \"tls/node-{{id}}.pem\"\nkey = \"tls/node-{{id}}.key\"\n\
          authority = \"tls/authority.pem\"\nnodes = \"{mode}\"\nclients = \"{mode}\"\n"
     )
 }
 
-impl World {
+impl TestCluster {
     /// Restarts each node in order with this build and these settings, and checks that no request is noticeably delayed.
     async fn restart_with(&mut self, settings: &str, producers: &Producers) {
         self.cluster.set_settings(settings).unwrap();
         for id in 1..=3 {
-            self.switch_unnoticed(id, this_build(), producers).await;
+            self.switch_under_load(id, this_build(), producers).await;
         }
     }
 }
@@ -320,14 +320,14 @@ impl World {
 #[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
 async fn a_cluster_of_a_release_is_secured_while_it_serves() {
     let old = old_binaries().remove(0);
-    let mut world = World::start_with(&old, |plan| plan.shards = 4).await;
+    let mut world = TestCluster::start_with(&old, |plan| plan.shards = 4).await;
     let producers = Producers::start(&world.cluster, Load::light());
-    producers.all_progress(SOON).await;
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
     world.restart_with("", &producers).await;
     world.run(&["upgrade", "finish", "--node", &world.url(1)]).await;
-    let cluster = world.folder.path().join("cluster.toml").display().to_string();
+    let cluster = world.dir.path().join("cluster.toml").display().to_string();
     world.run(&["certs", "create", "--cluster", &cluster]).await;
-    world.restart_with(&speaking("both", false), &producers).await;
+    world.restart_with(&tls_settings("both", false), &producers).await;
     let before = producers.stop().await;
     world.verify(&before).await;
 
@@ -335,14 +335,14 @@ async fn a_cluster_of_a_release_is_secured_while_it_serves() {
     for node in &mut world.cluster.nodes {
         node.url = node.url.replace("http:", "https:");
     }
-    world.client = Client::with(Duration::from_secs(15), world.cluster.credentials().unwrap());
+    world.client = Client::with_credentials(Duration::from_secs(15), world.cluster.credentials().unwrap());
     let producers = Producers::start(&world.cluster, Load::light());
-    producers.all_progress(SOON).await;
-    world.restart_with(&speaking("only", true), &producers).await;
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
+    world.restart_with(&tls_settings("only", true), &producers).await;
     producers.stop().await;
     let plain = Client::new(Duration::from_secs(15));
     let refused = plain.get(&world.url(1).replace("https:", "http:")).await.unwrap();
     assert!(refused.text().contains("accepts only TLS"), "{}", refused.text());
-    let unknown = Client::with(Duration::from_secs(15), world.cluster.credentials_of("nobody").unwrap());
+    let unknown = Client::with_credentials(Duration::from_secs(15), world.cluster.token_credentials("nobody").unwrap());
     assert_eq!(unknown.get(&format!("{}/api/v1/nodes", world.url(1))).await.unwrap().status, 401);
 }

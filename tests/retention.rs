@@ -5,9 +5,9 @@ use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::path::PathBuf;
 
-use crate::harness::{MILLPOND, SOON, World, files, now, wait_until};
-use millpond_actors::testbed::observe::{self, Source};
-use millpond_client::http::{Outcome, StreamBody, encode};
+use crate::harness::{MILLPOND, WAIT_TIMEOUT, TestCluster, files, now, wait_until};
+use millpond_actors::testbed::observe::{self, ReadSource};
+use millpond_client::http::{PushOutcome, StreamBody, encode};
 
 const SEAL_SOON: &str = "\n[limits]\nhead_age_max = \"1s\"\n";
 const OLD: &str = r#"{service_name="old"}"#;
@@ -15,9 +15,9 @@ const NEW: &str = r#"{service_name="new"}"#;
 const DEBUG: &str = r#"{service_name="debug"}"#;
 
 /// Prepares a cluster with `retention` appended to its cluster file, without starting it.
-fn prepare(nodes: u64, settings: &str, retention: &str) -> World {
-    let world = World::prepare(nodes, settings);
-    let mut file = OpenOptions::new().append(true).open(world.folder.path().join("cluster.toml")).unwrap();
+fn prepare(nodes: u64, settings: &str, retention: &str) -> TestCluster {
+    let world = TestCluster::prepare(nodes, settings);
+    let mut file = OpenOptions::new().append(true).open(world.dir.path().join("cluster.toml")).unwrap();
     write!(file, "\n{retention}").unwrap();
     world
 }
@@ -27,13 +27,13 @@ fn lines(name: &str) -> Vec<String> {
 }
 
 /// Returns the segment files of a shard on one node.
-fn segments(world: &World, id: u64, shard: u32) -> Vec<PathBuf> {
+fn segments(world: &TestCluster, id: u64, shard: u32) -> Vec<PathBuf> {
     let node = world.cluster.nodes.iter().find(|node| node.id == id).expect("a node of this cluster");
     files(&node.data.join(format!("shards/{shard}")), ".blocks")
 }
 
-async fn no_segment_of(world: &World, id: u64, gone: &[PathBuf], shard: u32) {
-    wait_until("the expired segment files are deleted", SOON, || async {
+async fn wait_for_deletion(world: &TestCluster, id: u64, gone: &[PathBuf], shard: u32) {
+    wait_until("the expired segment files are deleted", WAIT_TIMEOUT, || async {
         let left: Vec<_> = segments(world, id, shard).into_iter().filter(|file| gone.contains(file)).collect();
         if left.is_empty() { Ok(()) } else { Err(format!("node {id}: {left:?}")) }
     })
@@ -47,7 +47,7 @@ async fn expired_segments_are_deleted_on_every_node_and_their_offsets_return_410
     let shard = world.store(1, OLD, &lines("old")).await[0];
     let mut sealed = Vec::new();
     for id in 1..=3 {
-        let found = wait_until("the old records are sealed", SOON, || async {
+        let found = wait_until("the old records are sealed", WAIT_TIMEOUT, || async {
             let found = segments(&world, id, shard);
             if found.is_empty() { Err(format!("node {id} has none")) } else { Ok(found) }
         });
@@ -55,14 +55,14 @@ async fn expired_segments_are_deleted_on_every_node_and_their_offsets_return_410
     }
     world.cluster.node(3).kill().unwrap();
     for id in [1, 2] {
-        no_segment_of(&world, id, &sealed[usize::try_from(id).unwrap() - 1], shard).await;
+        wait_for_deletion(&world, id, &sealed[usize::try_from(id).unwrap() - 1], shard).await;
     }
     world.start_node(3).await;
-    no_segment_of(&world, 3, &sealed[2], shard).await;
+    wait_for_deletion(&world, 3, &sealed[2], shard).await;
 
     for id in 1..=3 {
         assert_eq!(world.query(id, OLD).await, Vec::<String>::new(), "node {id}");
-        let first = wait_until("the node knows the first remaining offset", SOON, || async {
+        let first = wait_until("the node knows the first remaining offset", WAIT_TIMEOUT, || async {
             let shards: serde_json::Value =
                 serde_json::from_slice(&world.get(id, "/api/v1/shards").await.body).unwrap();
             let first = shards[usize::try_from(shard).unwrap()]["first_offset"].as_u64().unwrap();
@@ -89,10 +89,10 @@ async fn expired_segments_are_deleted_on_every_node_and_their_offsets_return_410
     let mut stream = StreamBody::new(NEW);
     stream.push(now() - 60_000_000_000, "too old", []);
     let refused = world.client.push(&world.url(2), encode([&stream])).await;
-    assert!(matches!(&refused, Outcome::Refused { .. }), "{refused:?}");
+    assert!(matches!(&refused, PushOutcome::Refused { .. }), "{refused:?}");
     assert_eq!(world.query(3, OLD).await, lines("again"));
     let mut offsets = Vec::new();
-    observe::read_shard(&world.client, &world.url(1), shard, 500, Source::Leader, |record| offsets.push(record.offset))
+    observe::read_shard(&world.client, &world.url(1), shard, 500, ReadSource::Leader, |record| offsets.push(record.offset))
         .await
         .unwrap();
     assert!(offsets.into_iter().eq(500..1_000), "offsets must continue after the deleted records");
@@ -105,16 +105,16 @@ async fn shards_over_their_size_limit_drop_their_oldest_segments() {
     // The 16 shards share the size limit. Random lines keep blocks from compressing well.
     let noise = |round: u64| -> Vec<String> {
         let mut state = round.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-        let mut draw = || {
+        let mut next_random = || {
             state ^= state << 13;
             state ^= state >> 7;
             state ^= state << 17;
             state
         };
-        (0..400).map(|_| (0..8).map(|_| format!("{:016x}", draw())).collect::<String>()).collect()
+        (0..400).map(|_| (0..8).map(|_| format!("{:016x}", next_random())).collect::<String>()).collect()
     };
     let shard = world.store(1, OLD, &noise(1)).await[0];
-    wait_until("the oldest segment was dropped", SOON, || async {
+    wait_until("the oldest segment was dropped", WAIT_TIMEOUT, || async {
         let shards: serde_json::Value = serde_json::from_slice(&world.get(1, "/api/v1/shards").await.body).unwrap();
         let shown = &shards[usize::try_from(shard).unwrap()];
         if shown["dropped_segments"].as_u64().unwrap() > 0 {
@@ -124,7 +124,7 @@ async fn shards_over_their_size_limit_drop_their_oldest_segments() {
         Err(format!("{shown}"))
     })
     .await;
-    wait_until("the shard is within its size limit", SOON, || async {
+    wait_until("the shard is within its size limit", WAIT_TIMEOUT, || async {
         let left = segments(&world, 1, shard);
         let bytes: u64 = left.iter().map(|file| file.metadata().map_or(0, |file| file.len())).sum();
         if bytes <= 64 << 10 || left.len() == 1 { Ok(()) } else { Err(format!("{bytes} bytes are left")) }
@@ -139,7 +139,7 @@ async fn a_rule_hides_records_that_are_still_stored() {
     world.start_all().await;
     world.store(1, NEW, &lines("kept")).await;
     let shard = world.store(1, DEBUG, &lines("hidden")).await[0];
-    wait_until("the rule hides the matching records", SOON, || async {
+    wait_until("the rule hides the matching records", WAIT_TIMEOUT, || async {
         let found = world.query(1, DEBUG).await;
         if found.is_empty() { Ok(()) } else { Err(format!("{} lines", found.len())) }
     })
@@ -157,15 +157,15 @@ async fn a_rule_hides_records_that_are_still_stored() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_over_its_watermark_rejects_writes_and_reports_it() {
     let settings = "\n[limits]\ndisk_warn_percent = 1\ndisk_refuse_percent = 1\ndisk_refuse_free = \"1048576 GiB\"\n";
-    let mut world = World::prepare(1, settings);
+    let mut world = TestCluster::prepare(1, settings);
     world.cluster.node(1).start().unwrap();
     let mut stream = StreamBody::new(NEW);
     stream.push(now(), "no room for this", []);
     let body = encode([&stream]);
-    wait_until("writes are rejected", SOON, || async {
+    wait_until("writes are rejected", WAIT_TIMEOUT, || async {
         match world.client.push(&world.url(1), body.clone()).await {
-            Outcome::Again { reason, .. } if reason.contains("503") && reason.contains("nearly full") => Ok(()),
-            other @ (Outcome::Stored { .. } | Outcome::Again { .. } | Outcome::Refused { .. }) => {
+            PushOutcome::Retry { reason, .. } if reason.contains("503") && reason.contains("nearly full") => Ok(()),
+            other @ (PushOutcome::Stored { .. } | PushOutcome::Retry { .. } | PushOutcome::Refused { .. }) => {
                 Err(format!("{other:?}"))
             }
         }

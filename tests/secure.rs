@@ -11,40 +11,40 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::harness::{Load, Producers, SOON, World, wait_until};
+use crate::harness::{Load, Producers, WAIT_TIMEOUT, TestCluster, wait_until};
 use hyper::Method;
 use millpond_client::credentials::Credentials;
 use millpond_client::http::Client;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, date_time_ymd};
 use serde_json::{Value, json};
 
-const ATTEMPT: Duration = Duration::from_secs(15);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 const JSON: &str = "application/json";
 const PUSH: &str = "/loki/api/v1/push";
 
 /// Sends one request to node 1 with these credentials.
-async fn ask(world: &World, credentials: Credentials, method: Method, path: &str, body: &str) -> (u16, String) {
-    let (client, url) = (Client::with(ATTEMPT, credentials), format!("{}{path}", world.url(1)));
+async fn send_request(world: &TestCluster, credentials: Credentials, method: Method, path: &str, body: &str) -> (u16, String) {
+    let (client, url) = (Client::with_credentials(ATTEMPT_TIMEOUT, credentials), format!("{}{path}", world.url(1)));
     let answer = client.request(method, &url, &[("content-type", JSON)], body.to_owned().into()).await.unwrap();
     (answer.status.as_u16(), answer.text())
 }
 
 /// Returns anonymous credentials.
-fn nobody(world: &World) -> Credentials {
-    world.cluster.credentials_of("").unwrap()
+fn anonymous(world: &TestCluster) -> Credentials {
+    world.cluster.token_credentials("").unwrap()
 }
 
 /// Creates a token, and returns its secret.
-async fn token(world: &World, request: Value) -> String {
+async fn token(world: &TestCluster, request: Value) -> String {
     let admin = world.cluster.credentials().unwrap();
-    let (status, text) = ask(world, admin, Method::POST, "/api/v1/tokens", &request.to_string()).await;
+    let (status, text) = send_request(world, admin, Method::POST, "/api/v1/tokens", &request.to_string()).await;
     assert_eq!(status, 200, "{text}");
     serde_json::from_str::<Value>(&text).unwrap()["token"].as_str().unwrap().to_owned()
 }
 
 /// Creates a token, and returns the credentials of its holder.
-async fn holder(world: &World, request: Value) -> Credentials {
-    world.cluster.credentials_of(&token(world, request).await).unwrap()
+async fn token_credentials(world: &TestCluster, request: Value) -> Credentials {
+    world.cluster.token_credentials(&token(world, request).await).unwrap()
 }
 
 fn push(streams: &[(&str, &str, &str)]) -> String {
@@ -124,34 +124,34 @@ GET admin /nowhere
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_route_serves_only_clients_with_its_role() {
-    let mut world = World::secure(1);
+    let mut world = TestCluster::prepare_secure(1);
     world.start_all().await;
     let expired = token(&world, json!({"name": "expired", "roles": ["admin"], "expires_in": 0})).await;
     let revoked = token(&world, json!({"name": "revoked", "roles": ["admin"]})).await;
     let admin = || world.cluster.credentials().unwrap();
-    assert_eq!(ask(&world, admin(), Method::POST, "/api/v1/tokens/revoked/revoke", "").await.0, 200);
+    assert_eq!(send_request(&world, admin(), Method::POST, "/api/v1/tokens/revoked/revoke", "").await.0, 200);
     let mut tokens = vec![("", String::new()), ("", "mpt_wrong".to_owned()), ("", expired), ("", revoked)];
     for role in ["write", "read", "operate", "admin"] {
         tokens.push((role, token(&world, json!({"name": role, "roles": [role], "tenants": ["acme"]})).await));
     }
-    let mut asked = Vec::new();
+    let mut requests = Vec::new();
     for route in ROUTES.trim().lines() {
         let [method, needs, path] = route.splitn(3, ' ').collect::<Vec<_>>()[..] else { panic!("{route}") };
         let path = path.replace('{', "%7B").replace('}', "%7D").replace('"', "%22").replace('~', "%7E");
         for (role, token) in &tokens {
-            asked.push((method.parse::<Method>().unwrap(), needs, path.clone(), *role, token.clone()));
+            requests.push((method.parse::<Method>().unwrap(), needs, path.clone(), *role, token.clone()));
             if matches!(needs, "write" | "read") {
                 let slashed = if path.contains('?') { path.replacen('?', "/?", 1) } else { format!("{path}/") };
-                asked.push((method.parse().unwrap(), needs, slashed, *role, token.clone()));
+                requests.push((method.parse().unwrap(), needs, slashed, *role, token.clone()));
             }
         }
     }
     // Responses to failed logins are delayed, so send the requests concurrently.
-    let answers = asked.iter().map(|(method, needs, path, role, token)| {
-        let credentials = world.cluster.credentials_of(token).unwrap();
+    let answers = requests.iter().map(|(method, needs, path, role, token)| {
+        let credentials = world.cluster.token_credentials(token).unwrap();
         let world = &world;
         async move {
-            let (status, text) = ask(world, credentials, method.clone(), path, "").await;
+            let (status, text) = send_request(world, credentials, method.clone(), path, "").await;
             let refused = match status {
                 401 => "nobody",
                 403 if text.contains("needs the role") => "role",
@@ -181,22 +181,22 @@ async fn every_route_serves_only_clients_with_its_role() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_sees_only_its_tenant_and_its_streams() {
-    let mut world = World::secure(3);
+    let mut world = TestCluster::prepare_secure(3);
     world.start_all().await;
     let admin = || world.cluster.credentials().unwrap();
     let sends = |tenant: &str| json!({"name": format!("to-{tenant}"), "roles": ["write"], "tenants": [tenant]});
     for (tenant, line) in [("acme", "of acme"), ("other", "of other")] {
-        let sender = world.cluster.credentials_of(&token(&world, sends(tenant)).await).unwrap();
+        let sender = world.cluster.token_credentials(&token(&world, sends(tenant)).await).unwrap();
         let body = push(&[("a", "web", line), ("b", "db", line)]);
-        assert_eq!(ask(&world, sender.clone(), Method::POST, PUSH, &body).await, (204, String::new()));
+        assert_eq!(send_request(&world, sender.clone(), Method::POST, PUSH, &body).await, (204, String::new()));
         let elsewhere = sender.tenant("third").unwrap();
-        assert_eq!(ask(&world, elsewhere, Method::POST, PUSH, &body).await.0, 403);
+        assert_eq!(send_request(&world, elsewhere, Method::POST, PUSH, &body).await.0, 403);
     }
     let sees = json!({"name": "sees", "roles": ["read"], "tenants": ["acme"], "select": "{team=\"a\"}"});
-    let sees = world.cluster.credentials_of(&token(&world, sees).await).unwrap();
+    let sees = world.cluster.token_credentials(&token(&world, sees).await).unwrap();
     let query = "/loki/api/v1/query_range?query=%7Bapp%3D~%22.%2B%22%7D";
     let lines = async |credentials: Credentials| {
-        let (status, text) = ask(&world, credentials, Method::GET, query, "").await;
+        let (status, text) = send_request(&world, credentials, Method::GET, query, "").await;
         assert_eq!(status, 200, "{text}");
         (text.matches("of acme").count(), text.matches("of other").count())
     };
@@ -206,29 +206,29 @@ async fn a_token_sees_only_its_tenant_and_its_streams() {
     assert_eq!(lines(admin().tenant("other").unwrap()).await, (0, 2));
     for (path, hidden) in [("labels", "none"), ("label/app/values", "db"), ("series", "db"), ("detected_labels", "db")]
     {
-        let (status, text) = ask(&world, sees.clone(), Method::GET, &format!("/loki/api/v1/{path}"), "").await;
+        let (status, text) = send_request(&world, sees.clone(), Method::GET, &format!("/loki/api/v1/{path}"), "").await;
         assert!(status == 200 && !text.contains(hidden), "{path}: {text}");
     }
     let mut records = String::new();
     for shard in 0..16 {
-        records += &ask(&world, sees.clone(), Method::GET, &format!("/api/v1/shards/{shard}/records"), "").await.1;
+        records += &send_request(&world, sees.clone(), Method::GET, &format!("/api/v1/shards/{shard}/records"), "").await.1;
     }
     assert_eq!((records.matches("of acme").count(), records.matches("of other").count()), (1, 0), "{records}");
-    assert_eq!(ask(&world, sees.clone(), Method::GET, &format!("{query}&explain=true"), "").await.0, 403);
-    assert_eq!(ask(&world, sees.tenant("other").unwrap(), Method::GET, query, "").await.0, 403);
+    assert_eq!(send_request(&world, sees.clone(), Method::GET, &format!("{query}&explain=true"), "").await.0, 403);
+    assert_eq!(send_request(&world, sees.tenant("other").unwrap(), Method::GET, query, "").await.0, 403);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rate_limit_throttles_only_its_tenant() {
-    let mut world = World::secure(1);
+    let mut world = TestCluster::prepare_secure(1);
     world.start_all().await;
     let admin = || world.cluster.credentials().unwrap();
     let limit = json!({"tenant": "acme", "limits": {"rate_bytes": 1_000, "tails": 0}}).to_string();
-    assert_eq!(ask(&world, admin(), Method::POST, "/api/v1/tenants", &limit).await.0, 200);
+    assert_eq!(send_request(&world, admin(), Method::POST, "/api/v1/tenants", &limit).await.0, 200);
     // The burst allowance is ten seconds of the rate.
     let line = "x".repeat(4_500);
     let body = push(&[("a", "web", &line)]);
-    let sends = async |tenant: &str| ask(&world, admin().tenant(tenant).unwrap(), Method::POST, PUSH, &body).await;
+    let sends = async |tenant: &str| send_request(&world, admin().tenant(tenant).unwrap(), Method::POST, PUSH, &body).await;
     let statuses = [sends("acme").await.0, sends("acme").await.0, sends("acme").await.0, sends("other").await.0];
     assert_eq!(statuses, [204, 204, 429, 204]);
     assert!(sends("acme").await.1.contains("tenant rate limit exceeded"));
@@ -248,67 +248,67 @@ fn write_expired(tls: &Path, to: &Path) {
 }
 
 /// Starts node 3 with the certificate `name` from `files`, and checks that it cannot join. Node 3 must log `ours`, and node 1 `theirs`.
-async fn stays_outside(world: &mut World, files: &Path, name: &str, ours: &str, theirs: &str) {
-    let own = world.folder.path().join("tls");
+async fn assert_cannot_join(world: &mut TestCluster, files: &Path, name: &str, ours: &str, theirs: &str) {
+    let own = world.dir.path().join("tls");
     for (from, to) in [(format!("{name}.pem"), "node-3.pem"), (format!("{name}.key"), "node-3.key")] {
         fs::copy(files.join(from), own.join(to)).unwrap();
     }
-    let log = |id: u64| fs::read_to_string(world.folder.path().join(format!("node-{id}.log"))).unwrap_or_default();
+    let log = |id: u64| fs::read_to_string(world.dir.path().join(format!("node-{id}.log"))).unwrap_or_default();
     let before = [1, 3].map(|id| log(id).len());
     world.cluster.node(3).start().unwrap();
     for (id, from, words) in [(1, before[0], theirs), (3, before[1], ours)] {
-        wait_until(&format!("node {id} logs the reason: {words}"), SOON, async || {
-            let said = log(id).split_off(from);
-            if said.contains(words) { Ok(()) } else { Err(said) }
+        wait_until(&format!("node {id} logs the reason: {words}"), WAIT_TIMEOUT, async || {
+            let log_text = log(id).split_off(from);
+            if log_text.contains(words) { Ok(()) } else { Err(log_text) }
         })
         .await;
     }
     // The cluster forms only when all nodes are connected.
-    assert_eq!(ask(world, nobody(world), Method::GET, "/ready", "").await.0, 503);
+    assert_eq!(send_request(world, anonymous(world), Method::GET, "/ready", "").await.0, 503);
     world.cluster.node(3).kill().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_an_invalid_certificate_cannot_join_and_both_peers_log_the_reason() {
-    let mut world = World::secure(3);
+    let mut world = TestCluster::prepare_secure(3);
     let elsewhere = tempfile::tempdir().unwrap();
     let cluster = elsewhere.path().join("cluster.toml");
-    fs::copy(world.folder.path().join("cluster.toml"), &cluster).unwrap();
+    fs::copy(world.dir.path().join("cluster.toml"), &cluster).unwrap();
     world.run(&["certs", "create", "--cluster", cluster.to_str().unwrap()]).await;
     world.cluster.node(1).start().unwrap();
     world.cluster.node(2).start().unwrap();
-    let own = world.folder.path().join("tls");
+    let own = world.dir.path().join("tls");
     fs::copy(own.join("node-2.pem"), elsewhere.path().join("tls/two.pem")).unwrap();
     fs::copy(own.join("node-2.key"), elsewhere.path().join("tls/two.key")).unwrap();
     let foreign = elsewhere.path().join("tls");
     let refused = "the peer rejected this node's certificate because it";
     let (other, another) = ("does not match the expected node", "was issued by an untrusted CA");
-    stays_outside(&mut world, &foreign, "two", &format!("{refused} {other}"), other).await;
-    stays_outside(&mut world, &foreign, "node-3", &format!("{refused} {another}"), another).await;
+    assert_cannot_join(&mut world, &foreign, "two", &format!("{refused} {other}"), other).await;
+    assert_cannot_join(&mut world, &foreign, "node-3", &format!("{refused} {another}"), another).await;
     write_expired(&own, &foreign);
     let refused = "the peer rejected this node's certificate because it has expired";
-    stays_outside(&mut world, &foreign, "expired", refused, "the peer's certificate has expired").await;
+    assert_cannot_join(&mut world, &foreign, "expired", refused, "the peer's certificate has expired").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_change_under_load_without_a_failed_request() {
-    let mut world = World::secure(3);
+    let mut world = TestCluster::prepare_secure(3);
     world.start_all().await;
-    let cluster = world.folder.path().join("cluster.toml");
+    let cluster = world.dir.path().join("cluster.toml");
     let producers = Producers::start(&world.cluster, Load::light());
-    producers.all_progress(SOON).await;
-    producers.worst();
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
+    producers.take_worst();
     world.run(&["certs", "renew", "--cluster", cluster.to_str().unwrap()]).await;
-    wait_until("every node has loaded the new certificates", SOON, async || {
+    wait_until("every node has loaded the new certificates", WAIT_TIMEOUT, async || {
         let read = |id: u64| {
-            let log = fs::read_to_string(world.folder.path().join(format!("node-{id}.log"))).unwrap();
+            let log = fs::read_to_string(world.dir.path().join(format!("node-{id}.log"))).unwrap();
             log.contains("reloaded the certificates")
         };
         if (1..=3).all(read) { Ok(()) } else { Err("some nodes have not".to_owned()) }
     })
     .await;
-    producers.all_progress(SOON).await;
-    assert_eq!(producers.worst().attempts, 1, "no request may need a retry");
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
+    assert_eq!(producers.take_worst().attempts, 1, "no request may need a retry");
     // New peer connections use the new certificates.
     world.cluster.node(2).kill().unwrap();
     world.start_node(2).await;

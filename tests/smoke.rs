@@ -9,11 +9,11 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use serde_json::Value;
 
-use crate::harness::{MILLPOND, World, now, wait_until};
+use crate::harness::{MILLPOND, TestCluster, now, wait_until};
 
 /// Compares the records of a sent file with `expected.json`: text, time, level, fields, and a substring of a field. Returns the first
 /// mismatch.
-fn differs(found: &Value, wanted: &[Value], began: i64) -> Option<String> {
+fn first_mismatch(found: &Value, wanted: &[Value], began: i64) -> Option<String> {
     let mut records: Vec<(i64, &str, &Value)> = Vec::new();
     for stream in found["data"]["result"].as_array().unwrap() {
         let values = stream["values"].as_array().unwrap().iter();
@@ -52,28 +52,28 @@ async fn common_log_formats_get_their_time_level_and_fields() {
 }
 
 async fn check_golden_files(directory: &str) {
-    let world = World::start(1, "").await;
-    let folder = crate::harness::repository().join("tests/golden").join(directory);
-    let expected: Value = serde_json::from_slice(&fs::read(folder.join("expected.json")).unwrap()).unwrap();
+    let world = TestCluster::start(1, "").await;
+    let dir = crate::harness::repository().join("tests/golden").join(directory);
+    let expected: Value = serde_json::from_slice(&fs::read(dir.join("expected.json")).unwrap()).unwrap();
     let (mut wrong, began) = (String::new(), now());
     for (name, wanted) in expected.as_object().unwrap() {
-        let (path, label) = (folder.join(name), format!("sent={name}"));
+        let (path, label) = (dir.join(name), format!("sent={name}"));
         let (url, flags) = (world.url(1), wanted["args"].as_array().into_iter().flatten().filter_map(Value::as_str));
         let arguments = ["send", path.to_str().unwrap(), "--label", &label, "--node", &url].into_iter().chain(flags);
         // Timestamps without a time zone use the host's zone.
         let sent = tokio::process::Command::new(MILLPOND).args(arguments).env("TZ", "UTC").output().await.unwrap();
-        let said = String::from_utf8_lossy(&sent.stderr);
+        let stderr = String::from_utf8_lossy(&sent.stderr);
         let query = format!("query=%7Bsent%3D%22{name}%22%7D&start=1&end={}&limit=100", now() + 1);
         let answer = world.get(1, &format!("/loki/api/v1/query_range?{query}")).await;
         let found: Value = serde_json::from_slice(&answer.body).unwrap();
         let is_refused = wanted["refuse"] == true;
         let nothing = Vec::new();
-        let trouble = differs(&found, wanted["records"].as_array().unwrap_or(&nothing), began);
-        let trouble = trouble.or_else(|| (sent.status.success() == is_refused).then(|| sent.status.to_string()));
-        let trouble = trouble
-            .or_else(|| (is_refused && !said.contains(name)).then(|| "the error does not name the file".to_owned()));
-        if let Some(trouble) = trouble {
-            wrong += &format!("{name}: {trouble}\n{said}\n");
+        let mismatch = first_mismatch(&found, wanted["records"].as_array().unwrap_or(&nothing), began);
+        let mismatch = mismatch.or_else(|| (sent.status.success() == is_refused).then(|| sent.status.to_string()));
+        let mismatch = mismatch
+            .or_else(|| (is_refused && !stderr.contains(name)).then(|| "the error does not name the file".to_owned()));
+        if let Some(mismatch) = mismatch {
+            wrong += &format!("{name}: {mismatch}\n{stderr}\n");
         }
     }
     assert!(wrong.is_empty(), "{wrong}");
@@ -81,7 +81,7 @@ async fn check_golden_files(directory: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sent_records_can_be_searched_tailed_and_counted() {
-    let world = World::start(1, "").await;
+    let world = TestCluster::start(1, "").await;
     let url = world.url(1);
     let mut tail = tokio::process::Command::new(MILLPOND)
         .args(["tail", r#"{service_name="app"}"#, "--raw", "--since", "10m", "--node", &url])
@@ -89,7 +89,7 @@ async fn sent_records_can_be_searched_tailed_and_counted() {
         .kill_on_drop(true)
         .spawn()
         .unwrap();
-    let file = world.folder.path().join("app.log");
+    let file = world.dir.path().join("app.log");
     fs::write(&file, "first line\nsecond error\nthird line\n").unwrap();
     let sent = world.command(&["send", file.to_str().unwrap(), "--label", "env=test", "--node", &url]).await;
     assert!(sent.status.success(), "{}", String::from_utf8_lossy(&sent.stderr));
@@ -115,7 +115,7 @@ async fn sent_records_can_be_searched_tailed_and_counted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn label_series_health_and_metrics_endpoints_respond() {
-    let world = World::start(1, "").await;
+    let world = TestCluster::start(1, "").await;
     world.store(1, r#"{service_name="api",env="a"}"#, &["x".to_owned()]).await;
     world.store(1, r#"{service_name="api",env="b"}"#, &["y".to_owned()]).await;
     let json = |body: &[u8]| serde_json::from_slice::<Value>(body).unwrap();
@@ -138,7 +138,7 @@ async fn label_series_health_and_metrics_endpoints_respond() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_tree_and_the_status_are_shown() {
-    let world = World::start(1, "").await;
+    let world = TestCluster::start(1, "").await;
     let url = world.url(1);
     let tree = String::from_utf8(world.command(&["tree", "--full", "--node", &url]).await.stdout).unwrap();
     for actor in ["node", "log-writer", "shards", "replica", "ingest", "query", "listeners"] {
@@ -156,8 +156,8 @@ async fn the_tree_and_the_status_are_shown() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_followed_file_is_sent_as_it_grows_and_after_rotation() {
-    let world = World::start(1, "").await;
-    let file = world.folder.path().join("grow.log");
+    let world = TestCluster::start(1, "").await;
+    let file = world.dir.path().join("grow.log");
     fs::write(&file, "one\n").unwrap();
     let _send = tokio::process::Command::new(MILLPOND)
         .args(["send", "--follow", file.to_str().unwrap(), "--node", &world.url(1)])
@@ -175,14 +175,14 @@ async fn a_followed_file_is_sent_as_it_grows_and_after_rotation() {
     stored(&["one"]).await;
     fs::write(&file, "one\ntwo\n").unwrap();
     stored(&["one", "two"]).await;
-    fs::rename(&file, world.folder.path().join("grow.log.1")).unwrap();
+    fs::rename(&file, world.dir.path().join("grow.log.1")).unwrap();
     fs::write(&file, "three\n").unwrap();
     stored(&["one", "two", "three"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn five_nodes_store_and_query_shards_with_three_replicas() {
-    let world = World::start(5, "").await;
+    let world = TestCluster::start(5, "").await;
     let selector = |id: u64| format!(r#"{{service_name="from-{id}"}}"#);
     let lines: Vec<String> = (0..10).map(|number| format!("record {number}")).collect();
     for id in 1..=5 {

@@ -4,27 +4,27 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::harness::{Load, Producers, SOON, World};
+use crate::harness::{Load, Producers, WAIT_TIMEOUT, TestCluster};
 
-const FROZEN: Duration = Duration::from_secs(10);
+const FREEZE_DURATION: Duration = Duration::from_secs(10);
 /// The extra memory that a process may use, compared with the same load and no frozen node.
 const GROWTH_MAX: u64 = 64 << 20;
 
 /// Runs the load for the duration of the freeze. Returns the peak memory of the nodes that were not frozen.
 async fn run(freeze: Option<u64>) -> u64 {
-    let mut world = World::start(3, "").await;
+    let mut world = TestCluster::start(3, "").await;
     let producers = Producers::start(&world.cluster, Load::steady());
-    producers.all_progress(SOON).await;
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
     if let Some(id) = freeze {
         world.cluster.node(id).freeze().unwrap();
-        producers.all_progress(SOON).await;
+        producers.wait_for_progress(WAIT_TIMEOUT).await;
     }
-    sleep(FROZEN).await;
+    sleep(FREEZE_DURATION).await;
     let others = world.cluster.nodes.iter().filter(|node| Some(node.id) != freeze);
     let peak = others.map(|node| node.resident_bytes().unwrap().1).max().unwrap();
     if let Some(id) = freeze {
         world.cluster.node(id).thaw().unwrap();
-        producers.all_progress(SOON).await;
+        producers.wait_for_progress(WAIT_TIMEOUT).await;
     }
     let produced = producers.stop().await;
     if freeze.is_some() {

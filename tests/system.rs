@@ -4,14 +4,14 @@
 
 mod backup;
 mod bad_input;
-mod copies;
+mod snapshot_transfer;
 mod crash_actor;
-mod crowd;
+mod connection_limits;
 mod damage;
 mod harness;
 mod kill_and_restart;
 mod loki_api;
-mod mistakes;
+mod operator_errors;
 mod partitions;
 mod procedures;
 mod protocols;
@@ -24,5 +24,5 @@ mod smoke;
 mod stopped_node;
 mod terminal;
 mod upgrade;
-mod web_pages;
-mod wiped_store;
+mod browser_security;
+mod wrong_data_dir;

@@ -7,26 +7,26 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 
-use millpond_client::http::{Outcome, StreamBody, encode};
+use millpond_client::http::{PushOutcome, StreamBody, encode};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 use unicode_width::UnicodeWidthStr as _;
 
-use crate::harness::{MILLPOND, SOON, World, now};
+use crate::harness::{MILLPOND, WAIT_TIMEOUT, TestCluster, now};
 
 /// A URL at which no node listens.
-const NOWHERE: &str = "http://127.0.0.1:1";
+const UNREACHABLE_URL: &str = "http://127.0.0.1:1";
 
 /// A command whose stdout and stderr are a pseudo-terminal.
-struct Session {
+struct TerminalSession {
     child: Child,
     read: Receiver<Vec<u8>>,
     seen: Vec<u8>,
 }
 
-impl Session {
+impl TerminalSession {
     fn start(size: (u16, u16), variables: &[(&str, &str)], arguments: &[&str]) -> Self {
         let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
         grantpt(&terminal).unwrap();
@@ -61,13 +61,13 @@ impl Session {
 
     /// Reads until the output contains `text`.
     fn wait_for(&mut self, text: &str) {
-        while !self.shown().contains(text) {
-            let some = self.read.recv_timeout(SOON).unwrap_or_else(|_| panic!("no {text:?} in {:?}", self.shown()));
+        while !self.output().contains(text) {
+            let some = self.read.recv_timeout(WAIT_TIMEOUT).unwrap_or_else(|_| panic!("no {text:?} in {:?}", self.output()));
             self.seen.extend(some);
         }
     }
 
-    fn shown(&self) -> String {
+    fn output(&self) -> String {
         String::from_utf8_lossy(&self.seen).replace("\r\n", "\n")
     }
 
@@ -77,14 +77,14 @@ impl Session {
 
     /// Waits for the command to exit, and returns its status and all of its output.
     fn end(mut self) -> (ExitStatus, String) {
-        while let Ok(some) = self.read.recv_timeout(SOON) {
+        while let Ok(some) = self.read.recv_timeout(WAIT_TIMEOUT) {
             self.seen.extend(some);
         }
-        (self.child.wait().unwrap(), self.shown())
+        (self.child.wait().unwrap(), self.output())
     }
 }
 
-impl Drop for Session {
+impl Drop for TerminalSession {
     fn drop(&mut self) {
         // The process has already exited unless the test failed.
         let _ = self.child.kill();
@@ -92,41 +92,41 @@ impl Drop for Session {
 }
 
 /// Runs a command on a terminal without a pager, and returns its output.
-fn shown(width: u16, variables: &[(&str, &str)], arguments: &[&str]) -> String {
+fn terminal_output(width: u16, variables: &[(&str, &str)], arguments: &[&str]) -> String {
     let variables = [variables, &[("PAGER", "cat")]].concat();
-    let (status, text) = Session::start((width, 500), &variables, arguments).end();
+    let (status, text) = TerminalSession::start((width, 500), &variables, arguments).end();
     assert!(status.success(), "{arguments:?}: {status}: {text}");
     text
 }
 
 /// Removes ANSI color codes.
-fn plain(text: &str) -> String {
+fn strip_colors(text: &str) -> String {
     let mut parts = text.split('\x1b');
     let first = parts.next().unwrap().to_owned();
-    parts.fold(first, |plain, part| plain + part.split_once('m').map_or(part, |(_, rest)| rest))
+    parts.fold(first, |strip_colors, part| strip_colors + part.split_once('m').map_or(part, |(_, rest)| rest))
 }
 
 /// Runs a command that is expected to fail, and returns its exit code and stderr.
-fn said(arguments: &[&str]) -> (i32, String) {
-    let output = Command::new(MILLPOND).args(arguments).env("MILLPOND_URL", NOWHERE).output().unwrap();
+fn error_output(arguments: &[&str]) -> (i32, String) {
+    let output = Command::new(MILLPOND).args(arguments).env("MILLPOND_URL", UNREACHABLE_URL).output().unwrap();
     (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
 }
 
-const ODD: [&str; 6] =
+const UNUSUAL_LINES: [&str; 6] =
     ["日本語のログ行", "e\u{301}", "\u{1b}[31mred\u{1b}[2J", "\u{202e}live\u{202c}", "a\tb", "two\nlines"];
 
 /// Starts a node with labels of various widths and lines that contain terminal control characters.
-async fn with_odd_records() -> World {
-    let world = World::start(1, "").await;
+async fn with_odd_records() -> TestCluster {
+    let world = TestCluster::start(1, "").await;
     for (host, level) in [("web-1", "info"), ("web-1", "error"), ("日本", "info"), ("a-host-with-a-long-name", "warn")]
     {
         let mut stream =
             StreamBody::new(format!(r#"{{service_name="odd",host="{host}",level="{level}",region="eu-central-1"}}"#));
-        for (at, line) in (0..).zip(ODD.iter().cycle().take(60)) {
+        for (at, line) in (0..).zip(UNUSUAL_LINES.iter().cycle().take(60)) {
             stream.push(now() - at * 20_000_000_000, line, []);
         }
         let outcome = world.client.push(&world.url(1), encode([&stream])).await;
-        assert!(matches!(outcome, Outcome::Stored { .. }), "{outcome:?}");
+        assert!(matches!(outcome, PushOutcome::Stored { .. }), "{outcome:?}");
     }
     world
 }
@@ -148,12 +148,12 @@ async fn tables_and_charts_fit_the_terminal_width() {
             &["labels"],
             &["rebalance", "--dry-run"],
         ] {
-            let text = plain(&shown(width, &[], &[arguments, &["--node", &url]].concat()));
+            let text = strip_colors(&terminal_output(width, &[], &[arguments, &["--node", &url]].concat()));
             let wide =
                 text.lines().find(|line| line.width() > usize::from(width) && !line.starts_with("  ") && line != &all);
             assert_eq!(wide, None, "{arguments:?} at {width}: {text}");
         }
-        let chart = plain(&shown(width, &[], &["query", count, "--node", &url]));
+        let chart = strip_colors(&terminal_output(width, &[], &["query", count, "--node", &url]));
         let names = chart.lines().filter(|line| line.starts_with('{')).count();
         assert!(names == 4 && !chart.contains('…'), "series names must not be truncated: {chart}");
         let lines = chart.lines().filter(|line| !line.starts_with('{') && !line.starts_with("all of"));
@@ -166,17 +166,17 @@ async fn log_text_is_escaped_and_columns_align_with_wide_characters() {
     let world = with_odd_records().await;
     let url = world.url(1);
     let records = |variables: &[(&str, &str)], output| {
-        shown(200, variables, &["query", r#"{service_name="odd"}"#, "--output", output, "--node", &url])
+        terminal_output(200, variables, &["query", r#"{service_name="odd"}"#, "--output", output, "--node", &url])
     };
     for output in ["lines", "table"] {
         let coloured = records(&[], output);
         assert!(coloured.contains("\x1b["), "terminal output must have colors: {coloured:?}");
-        for text in [plain(&coloured), records(&[("NO_COLOR", "1")], output)] {
+        for text in [strip_colors(&coloured), records(&[("NO_COLOR", "1")], output)] {
             assert!(text.contains("\\u{1b}[31mred\\u{1b}[2J") && text.contains("\\u{202e}live"), "{text}");
             assert!(!text.contains(['\x1b', '\u{202e}']), "{text:?}");
         }
     }
-    let table = plain(&records(&[], "table"));
+    let table = strip_colors(&records(&[], "table"));
     let begin = |line: &str, what: &str| line.find(what).map(|at| line[..at].width());
     let column = begin(table.lines().next().unwrap(), "line").unwrap();
     let found: Vec<usize> = table.lines().filter_map(|line| begin(line, "日本語のログ行")).collect();
@@ -188,21 +188,21 @@ async fn long_output_uses_the_pager_and_ctrl_c_is_left_to_the_pager() {
     let world = with_odd_records().await;
     let url = world.url(1);
     let query = ["query", r#"{service_name="odd"}"#, "--raw", "--limit", "30", "--node", &url];
-    let (status, paged) = Session::start((80, 24), &[("PAGER", "echo paged; cat > /dev/null")], &query).end();
+    let (status, paged) = TerminalSession::start((80, 24), &[("PAGER", "echo paged; cat > /dev/null")], &query).end();
     assert!(status.success() && paged == "paged\n", "{paged}");
-    let (_, whole) = Session::start((80, 200), &[("PAGER", "echo paged")], &query).end();
+    let (_, whole) = TerminalSession::start((80, 200), &[("PAGER", "echo paged")], &query).end();
     assert_eq!(whole.lines().count(), 30, "output that fits must not be paged: {whole}");
     let without = [&query[..], &["--no-pager"]].concat();
-    assert_eq!(Session::start((80, 24), &[("PAGER", "echo paged")], &without).end().1, whole);
+    assert_eq!(TerminalSession::start((80, 24), &[("PAGER", "echo paged")], &without).end().1, whole);
     assert_eq!(
-        Session::start((80, 24), &[("PAGER", "/nowhere/pager")], &query).end().1.lines().last(),
+        TerminalSession::start((80, 24), &[("PAGER", "/nowhere/pager")], &query).end().1.lines().last(),
         whole.lines().last()
     );
 
-    let gate = world.folder.path().join("gate");
+    let gate = world.dir.path().join("gate");
     rustix::fs::mknodat(rustix::fs::CWD, &gate, rustix::fs::FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
     let pager = format!("cat > /dev/null; echo reading; cat < {}; echo read", gate.display());
-    let mut session = Session::start((80, 24), &[("PAGER", &pager)], &query);
+    let mut session = TerminalSession::start((80, 24), &[("PAGER", &pager)], &query);
     session.wait_for("reading");
     session.interrupt();
     drop(File::options().write(true).open(&gate).unwrap());
@@ -215,15 +215,15 @@ async fn ctrl_c_ends_a_tail_successfully_and_aborts_a_stalled_send() {
     let world = with_odd_records().await;
     let url = world.url(1);
     let tail = ["tail", r#"{service_name="odd"}"#, "--since", "1h", "--node", &url];
-    let mut tail = Session::start((80, 24), &[], &tail);
+    let mut tail = TerminalSession::start((80, 24), &[], &tail);
     tail.wait_for("two\\nlines");
     tail.interrupt();
     let (status, text) = tail.end();
     assert_eq!(status.code(), Some(0), "{text}");
 
-    let file = world.folder.path().join("app.log");
+    let file = world.dir.path().join("app.log");
     std::fs::write(&file, "a line\n").unwrap();
-    let mut send = Session::start((80, 24), &[], &["send", file.to_str().unwrap(), "--node", NOWHERE]);
+    let mut send = TerminalSession::start((80, 24), &[], &["send", file.to_str().unwrap(), "--node", UNREACHABLE_URL]);
     send.wait_for("not stored after 3 s");
     send.interrupt();
     let (status, text) = send.end();
@@ -248,8 +248,8 @@ async fn a_closed_stdout_is_not_an_error() {
         let mut child = command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         drop(child.stdout.take());
         let output = child.wait_with_output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success() && said.is_empty(), "{arguments:?}: {}: {said}", output.status);
+        let error_output = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && error_output.is_empty(), "{arguments:?}: {}: {error_output}", output.status);
     }
 }
 
@@ -257,7 +257,7 @@ async fn a_closed_stdout_is_not_an_error() {
 fn errors_suggest_the_next_step() {
     let selector = r#"{a="b"}"#;
     let unanswered = format!(
-        "error: no node responded (set the node URLs with --node or MILLPOND_URL): {NOWHERE}: Connection refused (os error 111)\n"
+        "error: no node responded (set the node URLs with --node or MILLPOND_URL): {UNREACHABLE_URL}: Connection refused (os error 111)\n"
     );
     for arguments in [
         &["status"][..],
@@ -270,36 +270,36 @@ fn errors_suggest_the_next_step() {
         &["shard", "list"],
         &["node", "list"],
     ] {
-        assert_eq!(said(arguments), (1, unanswered.clone()), "{arguments:?}");
+        assert_eq!(error_output(arguments), (1, unanswered.clone()), "{arguments:?}");
     }
-    assert_eq!(said(&["query", selector, "--fail-empty"]), (2, unanswered));
+    assert_eq!(error_output(&["query", selector, "--fail-empty"]), (2, unanswered));
     for wrong in ["not a url", "ftp://127.0.0.1:3100", "http://127.0.0.1:3100/path"] {
-        let (code, text) = said(&["status", "--node", wrong]);
+        let (code, text) = error_output(&["status", "--node", wrong]);
         assert!(code == 2 && text.contains("use for example http://127.0.0.1:3100"), "{code}: {text}");
     }
-    let (code, text) = said(&["query", selector, "--from", "1h", "--to", "2h"]);
+    let (code, text) = error_output(&["query", selector, "--from", "1h", "--to", "2h"]);
     assert!(code == 2 && text.contains("before it starts"), "{code}: {text}");
-    assert_eq!(said(&["query", selector, "--limit", "0"]).0, 2);
-    let (code, text) = said(&["fmt", "{a=\"日本\"} |= "]);
+    assert_eq!(error_output(&["query", selector, "--limit", "0"]).0, 2);
+    let (code, text) = error_output(&["fmt", "{a=\"日本\"} |= "]);
     let mark = format!("  {{a=\"日本\"}} |= \n{:16}^\n", "");
     assert!(
         code == 1 && text.starts_with("error: parse error at line 1, col ") && text.ends_with(&mark),
         "{code}: {text}"
     );
-    let (code, text) = said(&["config", "check", "/nowhere.toml"]);
+    let (code, text) = error_output(&["config", "check", "/nowhere.toml"]);
     assert!(code == 1 && text.matches("No such file").count() == 1, "{code}: {text}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_query_syntax_error_is_marked_at_its_position() {
-    let world = World::start(1, "").await;
+    let world = TestCluster::start(1, "").await;
     let url = world.url(1);
     let wrong = r#"{a="b"} |= "#;
     let mark = format!("\n  {wrong}\n{:13}^\n", "");
     for command in ["query", "tail"] {
-        let (code, text) = said(&[command, wrong, "--node", &url]);
+        let (code, text) = error_output(&[command, wrong, "--node", &url]);
         assert!(code == 1 && text.starts_with("error: parse error at line 1, col ") && text.ends_with(&mark), "{text}");
     }
-    let (code, text) = said(&["series", "{a=", "--node", &url]);
+    let (code, text) = error_output(&["series", "{a=", "--node", &url]);
     assert!(code == 1 && text.ends_with("\n  {a=\n     ^\n"), "{text}");
 }

@@ -6,25 +6,25 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::harness::{Load, MILLPOND, Producers, SOON, World, wait_until};
+use crate::harness::{Load, MILLPOND, Producers, WAIT_TIMEOUT, TestCluster, wait_until};
 use millpond::cluster::Build;
-use millpond::id::Level;
+use millpond::id::ClusterVersion;
 use millpond_api::status::StatusReport;
 
 /// The longest that a request may take during a graceful rolling restart.
-const UNNOTICED: Duration = Duration::from_secs(5);
+const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 
-fn next() -> PathBuf {
+fn next_build_path() -> PathBuf {
     let path = Path::new(MILLPOND).with_file_name("examples").join("millpond-next");
     assert!(path.exists(), "build {} first: the example `millpond-next` of the package `millpond`", path.display());
     path
 }
 
-impl World {
+impl TestCluster {
     /// Stops a node gracefully, and starts it with another executable under the `wrapper` command.
-    async fn exchange(&mut self, id: u64, executable: &Path, wrapper: &[&str]) {
+    async fn restart_with_executable(&mut self, id: u64, executable: &Path, wrapper: &[&str]) {
         let node = self.cluster.node(id);
-        let status = node.terminate(SOON).await.unwrap();
+        let status = node.terminate(WAIT_TIMEOUT).await.unwrap();
         assert!(status.success(), "{status}: {}", node.log_tail());
         node.executable = executable.to_owned();
         node.wrapper = wrapper.iter().map(Into::into).collect();
@@ -39,43 +39,43 @@ impl World {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_is_upgraded_node_by_node_and_an_incompatible_build_is_rejected() {
-    let (next, now) = (next(), Build::default().version);
-    let mut world = World::start(3, "").await;
+    let (next_build_path, now) = (next_build_path(), Build::default().version);
+    let mut world = TestCluster::start(3, "").await;
     let producers = Producers::start(&world.cluster, Load::light());
-    producers.all_progress(SOON).await;
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
 
     // Try to skip a version.
-    world.exchange(3, &next, &["env", "DROPS_OLD=1"]).await;
-    let said = wait_until("`node list` names both builds", SOON, || async {
+    world.restart_with_executable(3, &next_build_path, &["env", "DROPS_OLD=1"]).await;
+    let refusal = wait_until("`node list` names both builds", WAIT_TIMEOUT, || async {
         let list = world.run(&["node", "list", "--node", &world.url(1)]).await;
         let line = list.lines().find(|line| line.starts_with("node 3: ")).map(str::to_owned);
-        line.filter(|line| line.contains(&format!("+after-next with protocol {}", Level::NEWEST.0 + 1))).ok_or(list)
+        line.filter(|line| line.contains(&format!("+after-next with protocol {}", ClusterVersion::NEWEST.0 + 1))).ok_or(list)
     })
     .await;
-    println!("{said}");
-    assert!(said.contains(&format!("this node runs millpond {now} with protocol {}:", Level::NEWEST)), "{said}");
+    println!("{refusal}");
+    assert!(refusal.contains(&format!("this node runs millpond {now} with protocol {}:", ClusterVersion::NEWEST)), "{refusal}");
     assert!(!millpond_actors::testbed::observe::is_ready(&world.client, &world.url(3)).await);
     world.cluster.node(3).kill().unwrap();
     world.cluster.node(3).executable = MILLPOND.into();
     world.start_node(3).await;
-    producers.all_progress(SOON).await;
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
 
     // Upgrade one node at a time, and roll the first one back once.
-    let there = [(3, &next), (3, &PathBuf::from(MILLPOND)), (3, &next), (2, &next), (1, &next)];
+    let there = [(3, &next_build_path), (3, &PathBuf::from(MILLPOND)), (3, &next_build_path), (2, &next_build_path), (1, &next_build_path)];
     for (id, executable) in there {
-        producers.worst();
-        world.exchange(id, executable, &[]).await;
+        producers.take_worst();
+        world.restart_with_executable(id, executable, &[]).await;
         world.start_node(id).await;
-        producers.all_progress(SOON).await;
-        let (version, worst) = (world.version(id).await, producers.worst());
+        producers.wait_for_progress(WAIT_TIMEOUT).await;
+        let (version, worst) = (world.version(id).await, producers.take_worst());
         println!("node {id} runs {version}; worst request during the restart: {worst:?}");
-        assert_eq!(version.ends_with("+next"), *executable == next, "{version}");
-        assert!(worst.took <= UNNOTICED, "{worst:?}");
+        assert_eq!(version.ends_with("+next"), *executable == next_build_path, "{version}");
+        assert!(worst.took <= REQUEST_TIME_MAX, "{worst:?}");
     }
     // The build that was rejected earlier is compatible with the upgraded nodes.
-    world.exchange(1, &next, &["env", "DROPS_OLD=1"]).await;
+    world.restart_with_executable(1, &next_build_path, &["env", "DROPS_OLD=1"]).await;
     world.start_node(1).await;
-    producers.all_progress(SOON).await;
+    producers.wait_for_progress(WAIT_TIMEOUT).await;
     let produced = producers.stop().await;
     world.verify(&produced).await;
 }

@@ -12,7 +12,7 @@ pub struct BackupRequest {
 
 /// The response to a [`BackupRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupBegun {
+pub struct BackupStarted {
     pub id: String,
 }
 
@@ -24,9 +24,9 @@ pub struct BackupReport {
     /// The destination URL of scheduled backups, if a schedule is configured.
     pub schedule: Option<String>,
     /// The backup that is running on this node.
-    pub running: Option<RunReport>,
+    pub running: Option<RunningBackupReport>,
     /// The last backup that ended on this node.
-    pub last: Option<EndReport>,
+    pub last: Option<EndedBackupReport>,
     /// The start time of the newest successful backup known to this node, in seconds since the Unix epoch.
     pub last_success: Option<i64>,
     /// This node's retention settings. Older versions omit the field.
@@ -36,27 +36,27 @@ pub struct BackupReport {
 
 /// The status of a running backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RunReport {
+pub struct RunningBackupReport {
     pub id: String,
     pub url: String,
     #[serde(flatten)]
-    pub counts: Counts,
+    pub counts: BackupCounts,
 }
 
 /// The result of a finished or failed backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EndReport {
+pub struct EndedBackupReport {
     pub id: String,
     pub url: String,
     #[serde(flatten)]
-    pub counts: Counts,
+    pub counts: BackupCounts,
     /// Set if the backup failed.
     pub error: Option<String>,
 }
 
 /// The progress counters of a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Counts {
+pub struct BackupCounts {
     /// The number of shards in the cluster.
     pub shards: u64,
     pub shards_done: u64,

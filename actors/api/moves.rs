@@ -19,15 +19,15 @@ pub struct MoveReport {
     pub stage: String,
     /// Like `stage`, but machine-readable. `None` if the leader did not report it.
     #[serde(default)]
-    pub step: Option<Stage>,
+    pub step: Option<MoveStage>,
     /// The progress of the snapshot transfer, if one is running.
     #[serde(default)]
-    pub copy: Option<CopyReport>,
+    pub copy: Option<TransferReport>,
 }
 
 /// A replica move that the planner proposes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WishReport {
+pub struct ProposedMoveReport {
     /// The Raft group, such as `shard-3` or `metadata`.
     pub shard: String,
     /// The node that would lose a replica.
@@ -41,7 +41,7 @@ pub struct WishReport {
 /// The progress of a move.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Stage {
+pub enum MoveStage {
     /// The group has no known leader.
     WaitsForLeader,
     /// The new replica is not yet a follower.
@@ -61,7 +61,7 @@ pub enum Stage {
     Ending,
 }
 
-impl std::fmt::Display for Stage {
+impl std::fmt::Display for MoveStage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::WaitsForLeader => f.write_str("waiting for a leader"),
@@ -77,7 +77,7 @@ impl std::fmt::Display for Stage {
 /// The content of a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum CopyKind {
+pub enum TransferKind {
     /// A snapshot with its segments.
     Snapshot,
     /// A replacement for a corrupt file.
@@ -86,10 +86,10 @@ pub enum CopyKind {
 
 /// A transfer in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyReport {
+pub struct TransferReport {
     /// The Raft group, such as `shard-3` or `metadata`.
     pub shard: String,
-    pub kind: CopyKind,
+    pub kind: TransferKind,
     /// The source node. `None` while the transfer waits for capacity or for a response.
     pub source: Option<NodeId>,
     /// Bytes received so far.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use millpond_base::id::{Boot, Level, NodeId};
+use millpond_base::id::{BootId, ClusterVersion, NodeId};
 use millpond_base::limits;
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,7 @@ pub struct NodeReport {
     /// The id of its data directory.
     pub store: String,
     /// Identifies this run of the process.
-    pub boot: Boot,
+    pub boot: BootId,
     /// The address for peers.
     pub address: String,
     /// The address for clients.
@@ -37,7 +37,7 @@ pub struct NodeReport {
 
 /// The details that a cluster needs to add a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Applicant {
+pub struct JoinCandidate {
     pub node: NodeId,
     /// The id of its data directory.
     pub store: String,
@@ -52,9 +52,9 @@ pub struct Applicant {
 /// The response to `GET /livez?format=json`, which needs no authentication.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "membership", rename_all = "kebab-case")]
-pub enum Membership {
+pub enum MembershipStatus {
     /// The node belongs to no cluster.
-    None(Applicant),
+    None(JoinCandidate),
     /// The node belongs to a cluster, but has not yet applied the entry that adds it.
     Joining,
     Member,
@@ -62,17 +62,17 @@ pub enum Membership {
 
 impl NodeReport {
     /// Returns the details that a cluster needs to add this node.
-    pub fn applicant(self) -> Applicant {
-        let Self { node, store, address, zone, waits, .. } = self;
-        Applicant { node, store, address, zone, waits }
+    pub fn join_candidate(self) -> JoinCandidate {
+        let Self { node, store: data_dir, address, zone, waits, .. } = self;
+        JoinCandidate { node, store: data_dir, address, zone, waits }
     }
 
     /// Returns the part that may be shown without authentication.
-    pub fn membership(self) -> Membership {
+    pub fn membership(self) -> MembershipStatus {
         match (&self.cluster, &self.state) {
-            (None, _) => Membership::None(self.applicant()),
-            (Some(_), None) => Membership::Joining,
-            (Some(_), Some(_)) => Membership::Member,
+            (None, _) => MembershipStatus::None(self.join_candidate()),
+            (Some(_), None) => MembershipStatus::Joining,
+            (Some(_), Some(_)) => MembershipStatus::Member,
         }
     }
 }
@@ -100,9 +100,9 @@ pub struct ClusterReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpgradeReport {
     /// The cluster version, which determines the formats that nodes may write and send.
-    pub level: Level,
+    pub level: ClusterVersion,
     /// The newest cluster version that the responding node supports.
-    pub newest: Level,
+    pub newest: ClusterVersion,
     /// One message for each node that blocks finishing the upgrade.
     pub waits: Vec<String>,
 }
@@ -110,13 +110,13 @@ pub struct UpgradeReport {
 impl UpgradeReport {
     /// Describes the next step of an unfinished upgrade, or returns `None` if there is none.
     pub fn unfinished(&self) -> Option<String> {
-        let Self { level, newest, waits } = self;
+        let Self { level: cluster_version, newest, waits } = self;
         let next = if waits.is_empty() {
             "run `millpond upgrade finish`, after which no node can be downgraded".to_owned()
         } else {
             waits.join(", ")
         };
-        (level < newest).then(|| format!("cluster version {level} of {newest}: {next}"))
+        (cluster_version < newest).then(|| format!("cluster version {cluster_version} of {newest}: {next}"))
     }
 }
 
@@ -160,10 +160,10 @@ pub struct MemberReport {
 
 impl MemberReport {
     /// Returns a warning if the node's clock skew is too large.
-    pub fn clock_trouble(&self) -> Option<String> {
+    pub fn clock_skew_warning(&self) -> Option<String> {
         let off = Duration::from_millis(self.clock_ahead_ms.unsigned_abs());
         let side = if self.clock_ahead_ms > 0 { "ahead of" } else { "behind" };
-        (off >= limits::CLOCK_TROUBLE).then(|| {
+        (off >= limits::CLOCK_SKEW_WARNING).then(|| {
             format!(
                 "its clock is {} s {side} the other nodes; correct it and keep it synchronized with NTP",
                 off.as_secs()

@@ -5,21 +5,21 @@ use std::collections::BTreeMap;
 use millpond_base::access::{TenantLimits, Token, TokenHash};
 use serde::{Deserialize, Serialize};
 
-pub const STEPS: &str = "/api/v1/restore/steps";
+pub const RESTORE_STEPS_PATH: &str = "/api/v1/restore/steps";
 
 /// The request body.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct StepRequest {
+pub struct RestoreStepRequest {
     /// The id of the backup.
     pub backup: String,
-    pub step: Step,
+    pub step: RestoreStep,
 }
 
 /// One step of a restore.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
-pub enum Step {
+pub enum RestoreStep {
     /// The restore begins or resumes.
     Begin,
     /// Sets tenant limits. If they include a retention, the response waits until every node has applied it.
@@ -32,7 +32,7 @@ pub enum Step {
 
 /// The response to a step.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct StepReport {
+pub struct RestoreStepReport {
     /// The reason for each token that the cluster rejected, by name.
     pub refused: BTreeMap<String, String>,
 }

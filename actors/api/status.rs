@@ -1,6 +1,6 @@
 //! `/api/v1/status`: a summary of one node.
 
-use millpond_base::id::{Boot, NodeId};
+use millpond_base::id::{BootId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::backup::BackupReport;
@@ -13,7 +13,7 @@ pub struct StatusReport {
     pub name: String,
     pub version: String,
     /// Identifies this run of the process.
-    pub boot: Boot,
+    pub boot: BootId,
     /// The process start time, in RFC 3339 format.
     pub started: String,
     /// The process uptime.
@@ -36,7 +36,7 @@ pub struct StatusReport {
     pub backup: BackupReport,
     /// The records that the node has rejected since it started.
     #[serde(default)]
-    pub refused: Vec<RefusedReport>,
+    pub refused: Vec<RejectedRecordsReport>,
     /// The actors of all replicas and peer links, with their details.
     pub parts: Vec<ActorReport>,
 }
@@ -44,7 +44,7 @@ pub struct StatusReport {
 /// A node's disk usage, and the data that retention has removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpaceReport {
-    pub disk: Fill,
+    pub disk: DiskUsage,
     /// Segments that retention has removed since their replicas started.
     pub dropped_segments: u64,
     pub dropped_bytes: u64,
@@ -53,7 +53,7 @@ pub struct SpaceReport {
 /// The highest disk usage watermark that has been reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Mark {
+pub enum Watermark {
     #[default]
     None,
     /// An operator should free or add space.
@@ -64,15 +64,15 @@ pub enum Mark {
 
 /// The disk usage at the last check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fill {
+pub struct DiskUsage {
     /// Bytes that can still be written.
     pub free_bytes: u64,
     /// Free bytes plus used bytes.
     pub total_bytes: u64,
-    pub mark: Mark,
+    pub mark: Watermark,
 }
 
-impl Fill {
+impl DiskUsage {
     /// Returns the usage in percent, rounded down, or 0 before the first check.
     pub fn used_percent(&self) -> u64 {
         let used = u128::from(self.total_bytes.saturating_sub(self.free_bytes));
@@ -82,7 +82,7 @@ impl Fill {
 
 /// The records that a node has rejected for one reason since it started.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RefusedReport {
+pub struct RejectedRecordsReport {
     pub protocol: String,
     /// The reason, as labelled in the metrics.
     pub reason: String,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use millpond_base::id::{Boot, NodeId};
+use millpond_base::id::{BootId, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// An actor's lifecycle state.
@@ -39,7 +39,7 @@ pub struct TreeReport {
     pub node: NodeId,
     pub name: String,
     /// Identifies this run of the process.
-    pub boot: Boot,
+    pub boot: BootId,
     /// The process start time, in RFC 3339 format.
     pub started: String,
     /// The process uptime.

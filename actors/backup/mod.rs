@@ -15,12 +15,12 @@ pub mod store;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond::backup::{Manifest, RetentionEntry, RuleEntry, backup_id};
-use millpond::config::{RetentionRule, RetentionSettings, StoreUrl};
+use millpond::backup::{BackupManifest, RetentionEntry, RuleEntry, backup_id};
+use millpond::config::{RetentionRuleConfig, RetentionSettings, StoreUrl};
 use millpond::consensus::Role;
 use millpond::id::{ClusterId, ShardId};
 use millpond::limits;
-use millpond_api::backup::{BackupReport, EndReport, RetentionReport, RetentionRuleReport, RunReport};
+use millpond_api::backup::{BackupReport, EndedBackupReport, RetentionReport, RetentionRuleReport, RunningBackupReport};
 use ractor::RpcReplyPort;
 use ractor::concurrency::oneshot;
 use tokio::sync::watch;
@@ -28,11 +28,11 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::backup::metrics::BackupMetrics;
-use crate::moment;
-use crate::site::Site;
-use crate::supervision::{Actor, ActorError, Address, ChildSpec, Own, ROOT};
-use run::{Order, RunError, Tally};
-use store::{Store, StoreError};
+use crate::timestamp;
+use crate::context::NodeContext;
+use crate::supervision::{Actor, ActorError, Address, ChildSpec, SelfRef, ROOT};
+use run::{BackupJob, BackupRunError, BackupProgress};
+use store::{BackupStore, BackupStoreError};
 
 const SECOND: i64 = 1_000_000_000;
 
@@ -42,21 +42,21 @@ pub enum BackupMessage {
     Begin {
         url: StoreUrl,
         /// Receives the id of the new backup.
-        reply: RpcReplyPort<Result<String, BeginRefusal>>,
+        reply: RpcReplyPort<Result<String, BeginBackupError>>,
     },
     /// Checks whether a scheduled backup is due.
     Tick,
     /// The start time of the newest backup in the scheduled store, in nanoseconds since the Unix epoch.
-    Looked(Result<Option<i64>, StoreError>),
-    Ended(Result<Manifest, RunError>),
+    NewestLoaded(Result<Option<i64>, BackupStoreError>),
+    Ended(Result<BackupManifest, BackupRunError>),
 }
 
 /// The reason that a backup could not start.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BeginRefusal {
+pub enum BeginBackupError {
     /// Another backup is running on this node.
     #[error("backup {0} is already running on this node")]
-    Running(String),
+    RunningBackup(String),
     #[error("the cluster has not formed yet")]
     NotFormed,
     #[error("the node's backup actor restarted; try again")]
@@ -68,72 +68,72 @@ pub enum BeginRefusal {
 pub struct Backups {
     address: Address<BackupMessage>,
     report: Arc<watch::Sender<BackupReport>>,
-    site: Site,
+    context: NodeContext,
 }
 
 impl Backups {
-    pub fn new(site: &Site) -> Self {
-        let address = site.tree.seat("backup", Some(ROOT));
-        let schedule = site.config.cluster.backup.as_ref().map(|schedule| schedule.url.to_string());
-        let retention = Some(retention_report(kept(&site.config.cluster.retention)));
+    pub fn new(context: &NodeContext) -> Self {
+        let address = context.tree.register("backup", Some(ROOT));
+        let schedule = context.config.cluster.backup.as_ref().map(|schedule| schedule.url.to_string());
+        let retention = Some(retention_report(retention_entry(&context.config.cluster.retention)));
         let report = watch::Sender::new(BackupReport { schedule, retention, ..BackupReport::default() });
-        Self { address, report: Arc::new(report), site: site.clone() }
+        Self { address, report: Arc::new(report), context: context.clone() }
     }
 
-    pub fn site(&self) -> &Site {
-        &self.site
+    pub fn context(&self) -> &NodeContext {
+        &self.context
     }
 
     /// Returns the actor's child spec, for the root supervisor.
     pub fn spec(&self) -> ChildSpec {
         let backups = self.clone();
-        ChildSpec::new(&self.address, self.site.env.knobs.isolated, move || (Backup, backups.clone()))
+        ChildSpec::new(&self.address, self.context.env.knobs.isolated, move || (BackupActor, backups.clone()))
     }
 
     /// Returns this node's backup status.
     pub fn report(&self) -> BackupReport {
-        let cluster = self.site.board.cluster().borrow().identity();
+        let cluster = self.context.state.cluster().borrow().id();
         BackupReport { cluster: cluster.map(|cluster| cluster.to_string()), ..self.report.borrow().clone() }
     }
 
     /// Starts a backup and returns its id.
-    pub async fn begin(&self, url: StoreUrl) -> Result<String, BeginRefusal> {
+    pub async fn begin(&self, url: StoreUrl) -> Result<String, BeginBackupError> {
         let (reply, begun) = oneshot();
         let sent = self.address.cast(BackupMessage::Begin { url, reply: reply.into() });
-        sent.map_err(|_| BeginRefusal::Restarted)?;
-        begun.await.unwrap_or(Err(BeginRefusal::Restarted))
+        sent.map_err(|_| BeginBackupError::Restarted)?;
+        begun.await.unwrap_or(Err(BeginBackupError::Restarted))
     }
 }
 
 /// The actor that runs backups.
 #[derive(Debug)]
-pub struct Backup;
+pub struct BackupActor;
 
 #[derive(Debug)]
 pub struct BackupState {
-    myself: Own<BackupMessage>,
+    myself: SelfRef<BackupMessage>,
     backups: Backups,
-    running: Option<Running>,
-    newest: Newest,
+    running: Option<RunningBackup>,
+    newest: NewestBackup,
     /// No scheduled backup starts before this time.
     not_before: Instant,
 }
 
 #[derive(Debug)]
-struct Running {
-    order: Order,
+struct RunningBackup {
+    job: BackupJob,
     url: StoreUrl,
-    tally: Tally,
+    progress: BackupProgress,
     task: JoinHandle<()>,
 }
 
 /// The cached start time of the newest backup in the scheduled store, in nanoseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Newest {
+enum NewestBackup {
     /// Another node may have made a backup since the last lookup.
     Unknown,
     /// A lookup is in progress.
-    Asked,
+    Loading,
     /// `None` if there is no backup.
     Known(Option<i64>),
 }
@@ -147,22 +147,22 @@ impl Drop for BackupState {
     }
 }
 
-impl Actor for Backup {
+impl Actor for BackupActor {
     type Message = BackupMessage;
     type Arguments = Backups;
     type State = BackupState;
 
-    async fn pre_start(&self, myself: &Own<BackupMessage>, backups: Backups) -> Result<BackupState, ActorError> {
-        if backups.site.config.cluster.backup.is_some() {
+    async fn pre_start(&self, myself: &SelfRef<BackupMessage>, backups: Backups) -> Result<BackupState, ActorError> {
+        if backups.context.config.cluster.backup.is_some() {
             drop(myself.cast_every(limits::BACKUP_TICK, || BackupMessage::Tick));
         }
-        let (newest, not_before) = (Newest::Unknown, Instant::now());
+        let (newest, not_before) = (NewestBackup::Unknown, Instant::now());
         Ok(BackupState { myself: myself.clone(), backups, running: None, newest, not_before })
     }
 
     async fn handle(
         &self,
-        _: &Own<BackupMessage>,
+        _: &SelfRef<BackupMessage>,
         message: BackupMessage,
         state: &mut BackupState,
     ) -> Result<(), ActorError> {
@@ -172,49 +172,49 @@ impl Actor for Backup {
                 let _ = reply.send(state.begin(url, None));
             }
             BackupMessage::Tick => state.tick(),
-            BackupMessage::Looked(outcome) => state.looked(outcome),
-            BackupMessage::Ended(outcome) => state.ended(outcome),
+            BackupMessage::NewestLoaded(outcome) => state.on_newest_loaded(outcome),
+            BackupMessage::Ended(outcome) => state.on_ended(outcome),
         }
         Ok(())
     }
 }
 
 impl BackupState {
-    fn site(&self) -> &Site {
-        &self.backups.site
+    fn context(&self) -> &NodeContext {
+        &self.backups.context
     }
 
-    fn begin(&mut self, url: StoreUrl, keep: Option<u64>) -> Result<String, BeginRefusal> {
+    fn begin(&mut self, url: StoreUrl, keep: Option<u64>) -> Result<String, BeginBackupError> {
         if let Some(running) = &self.running {
-            return Err(BeginRefusal::Running(running.order.id.clone()));
+            return Err(BeginBackupError::RunningBackup(running.job.id.clone()));
         }
-        let site = self.site().clone();
-        let cluster = site.board.cluster().borrow().identity().ok_or(BeginRefusal::NotFormed)?;
-        let began = site.env.clock.now();
-        let draw = u32::try_from(site.env.random.draw() >> 32).expect("the upper half of a u64 fits in a u32");
-        let order = Order { id: backup_id(&moment::format(began), draw), cluster, began };
-        let tally = Tally::new(Arc::clone(&self.backups.report), site.board.shards().count());
-        let (id, counts) = (order.id.clone(), tally.total());
+        let context = self.context().clone();
+        let cluster = context.state.cluster().borrow().id().ok_or(BeginBackupError::NotFormed)?;
+        let began = context.env.clock.now();
+        let random = u32::try_from(context.env.random.next_u64() >> 32).expect("the upper half of a u64 fits in a u32");
+        let job = BackupJob { id: backup_id(&timestamp::format(began), random), cluster, began };
+        let progress = BackupProgress::new(Arc::clone(&self.backups.report), context.state.shards().count());
+        let (id, counts) = (job.id.clone(), progress.total());
         tracing::info!(%id, %url, "backup started");
-        let shown = RunReport { id: id.clone(), url: url.to_string(), counts };
+        let shown = RunningBackupReport { id: id.clone(), url: url.to_string(), counts };
         self.backups.report.send_modify(|report| report.running = Some(shown));
         self.myself.detail("backup", format_args!("{id} to {url}"));
-        let (myself, to, of, done) = (self.myself.clone(), url.clone(), order.clone(), tally.clone());
+        let (myself, to, of, done) = (self.myself.clone(), url.clone(), job.clone(), progress.clone());
         let task = tokio::spawn(async move {
-            let work = tokio::spawn(make(site, to, of, done, keep));
+            let work = tokio::spawn(run_and_expire(context, to, of, done, keep));
             let _abort = AbortOnDrop(work.abort_handle());
-            let outcome = work.await.unwrap_or_else(|error| Err(RunError::Interrupted(error.to_string())));
+            let outcome = work.await.unwrap_or_else(|error| Err(BackupRunError::Interrupted(error.to_string())));
             // If this incarnation of the actor has stopped, the backup was abandoned.
             let _ = myself.cast(BackupMessage::Ended(outcome));
         });
-        self.running = Some(Running { order, url, tally, task });
+        self.running = Some(RunningBackup { job, url, progress, task });
         Ok(id)
     }
 
-    fn ended(&mut self, outcome: Result<Manifest, RunError>) {
-        let Some(Running { order, url, tally, .. }) = self.running.take() else { return };
-        let (counts, id) = (tally.total(), order.id.as_str());
-        let metrics = self.site().metrics.of::<BackupMetrics>();
+    fn on_ended(&mut self, outcome: Result<BackupManifest, BackupRunError>) {
+        let Some(RunningBackup { job, url, progress, .. }) = self.running.take() else { return };
+        let (counts, id) = (progress.total(), job.id.as_str());
+        let metrics = self.context().metrics.of::<BackupMetrics>();
         match &outcome {
             Ok(manifest) => {
                 metrics.backup_ended("done", Some(manifest.began / SECOND));
@@ -227,7 +227,7 @@ impl BackupState {
                 self.myself.detail("backup", format_args!("{id} failed: {error}"));
             }
         }
-        let end = EndReport {
+        let end = EndedBackupReport {
             id: id.to_owned(),
             url: url.to_string(),
             counts,
@@ -236,12 +236,12 @@ impl BackupState {
         self.backups.report.send_modify(|report| {
             (report.running, report.last) = (None, Some(end));
             if outcome.is_ok() {
-                report.last_success = report.last_success.max(Some(order.began / SECOND));
+                report.last_success = report.last_success.max(Some(job.began / SECOND));
             }
         });
-        let scheduled = self.site().config.cluster.backup.as_ref().is_some_and(|schedule| schedule.url == url);
+        let scheduled = self.context().config.cluster.backup.as_ref().is_some_and(|schedule| schedule.url == url);
         match outcome {
-            Ok(_) if scheduled => self.newest = Newest::Known(Some(order.began)),
+            Ok(_) if scheduled => self.newest = NewestBackup::Known(Some(job.began)),
             Ok(_) => {}
             Err(_) => self.not_before = Instant::now() + limits::BACKUP_RETRY,
         }
@@ -249,22 +249,22 @@ impl BackupState {
 
     /// Starts a scheduled backup if this node leads the metadata group and the interval has elapsed since the last one started.
     fn tick(&mut self) {
-        let site = self.site().clone();
-        let metadata = site.board.shards().status(ShardId::METADATA);
-        let leads = metadata.is_some_and(|standing| standing.role == Role::Leader);
-        let cluster = site.board.cluster().borrow().identity();
-        let (Some(schedule), Some(cluster), true) = (&site.config.cluster.backup, cluster, leads) else {
-            self.newest = Newest::Unknown;
+        let context = self.context().clone();
+        let metadata = context.state.shards().status(ShardId::METADATA);
+        let leads = metadata.is_some_and(|report| report.role == Role::Leader);
+        let cluster = context.state.cluster().borrow().id();
+        let (Some(schedule), Some(cluster), true) = (&context.config.cluster.backup, cluster, leads) else {
+            self.newest = NewestBackup::Unknown;
             return;
         };
         if self.running.is_some() || Instant::now() < self.not_before {
             return;
         }
         match self.newest {
-            Newest::Asked => {}
-            Newest::Unknown => self.look(&schedule.url, cluster),
-            Newest::Known(newest) => {
-                let age = newest.map(|began| site.env.clock.now().saturating_sub(began));
+            NewestBackup::Loading => {}
+            NewestBackup::Unknown => self.load_newest(&schedule.url, cluster),
+            NewestBackup::Known(newest) => {
+                let age = newest.map(|began| context.env.clock.now().saturating_sub(began));
                 let age = age.map(|age| Duration::from_nanos(u64::try_from(age).unwrap_or(0)));
                 if age.is_none_or(|age| age >= schedule.every.0) {
                     // This fails only if a backup is running, and the next tick checks again.
@@ -274,25 +274,25 @@ impl BackupState {
         }
     }
 
-    fn look(&mut self, url: &StoreUrl, cluster: ClusterId) {
-        self.newest = Newest::Asked;
+    fn load_newest(&mut self, url: &StoreUrl, cluster: ClusterId) {
+        self.newest = NewestBackup::Loading;
         let (myself, url) = (self.myself.clone(), url.clone());
         tokio::spawn(async move {
             let look = async { Ok(open(url).await?.newest(cluster).await?.map(|manifest| manifest.began)) };
             // The send fails only if this incarnation of the actor has stopped.
-            let _ = myself.cast(BackupMessage::Looked(look.await));
+            let _ = myself.cast(BackupMessage::NewestLoaded(look.await));
         });
     }
 
-    fn looked(&mut self, outcome: Result<Option<i64>, StoreError>) {
+    fn on_newest_loaded(&mut self, outcome: Result<Option<i64>, BackupStoreError>) {
         match outcome {
             Ok(newest) => {
                 // If leadership was lost during the lookup, a tick has reset this to `Unknown`.
-                if self.newest == Newest::Asked {
-                    self.newest = Newest::Known(newest);
+                if self.newest == NewestBackup::Loading {
+                    self.newest = NewestBackup::Known(newest);
                 }
                 if let Some(began) = newest {
-                    self.site().metrics.of::<BackupMetrics>().backup_found(began / SECOND);
+                    self.context().metrics.of::<BackupMetrics>().backup_found(began / SECOND);
                     self.backups.report.send_modify(|report| {
                         report.last_success = report.last_success.max(Some(began / SECOND));
                     });
@@ -300,16 +300,16 @@ impl BackupState {
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot read the store for scheduled backups");
-                (self.newest, self.not_before) = (Newest::Unknown, Instant::now() + limits::BACKUP_RETRY);
+                (self.newest, self.not_before) = (NewestBackup::Unknown, Instant::now() + limits::BACKUP_RETRY);
             }
         }
     }
 }
 
 /// Converts retention settings to their manifest form.
-fn kept(settings: &RetentionSettings) -> RetentionEntry {
+fn retention_entry(settings: &RetentionSettings) -> RetentionEntry {
     let RetentionSettings { age, bytes, rules } = settings;
-    let rule = |rule: &RetentionRule| RuleEntry {
+    let rule = |rule: &RetentionRuleConfig| RuleEntry {
         selector: rule.selector.to_string(),
         age: rule.age.to_string(),
         tenant: rule.tenant.clone(),
@@ -335,12 +335,12 @@ impl Drop for AbortOnDrop {
     }
 }
 
-async fn make(site: Site, url: StoreUrl, order: Order, tally: Tally, keep: Option<u64>) -> Result<Manifest, RunError> {
+async fn run_and_expire(context: NodeContext, url: StoreUrl, order: BackupJob, tally: BackupProgress, keep: Option<u64>) -> Result<BackupManifest, BackupRunError> {
     let store = open(url).await?;
     let cluster = order.cluster;
-    let manifest = run::run(&site, &store, order, &tally).await?;
+    let manifest = run::run(&context, &store, order, &tally).await?;
     if let Some(keep) = keep
-        && let Err(error) = run::clear(&site, &store, cluster, keep).await
+        && let Err(error) = run::expire_old_backups(&context, &store, cluster, keep).await
     {
         tracing::warn!(%error, "cannot remove old backups; the next backup will retry");
     }
@@ -348,7 +348,7 @@ async fn make(site: Site, url: StoreUrl, order: Order, tally: Tally, keep: Optio
 }
 
 /// Opens the store on a blocking thread, because that accesses the disk or loads the system's certificates.
-async fn open(url: StoreUrl) -> Result<Store, StoreError> {
-    let failed = StoreError::Open { url: url.to_string(), why: "opening it panicked".to_owned() };
-    tokio::task::spawn_blocking(move || Store::create(&url)).await.unwrap_or(Err(failed))
+async fn open(url: StoreUrl) -> Result<BackupStore, BackupStoreError> {
+    let failed = BackupStoreError::Open { url: url.to_string(), why: "opening it panicked".to_owned() };
+    tokio::task::spawn_blocking(move || BackupStore::create(&url)).await.unwrap_or(Err(failed))
 }

@@ -12,33 +12,33 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use millpond::backup::wire::{LookRequest, SealRequest, Sealed};
-use millpond::backup::{AccessEntry, Known, Manifest, SegmentEntry, ShardEntry, Step, expire, plan};
-use millpond::class::Class;
+use millpond::backup::wire::{ScrubRequest, SealRequest, SealResponse};
+use millpond::backup::{AccessEntry, StoreContents, BackupManifest, SegmentEntry, ShardEntry, SegmentAction, expire, plan};
+use millpond::class::ErrorClass;
 use millpond::entry::Position;
 use millpond::id::{ClusterId, NodeId, Offset, ShardId};
 use millpond::limits;
-use millpond::transfer::Purpose;
-use millpond::transfer::repair::{Offer, Wanted, find};
-use millpond::transfer::wire::{ChunkRequest, Manifest as SnapshotManifest, ManifestRequest, Refusal};
-use millpond_api::backup::{BackupReport, Counts};
+use millpond::transfer::LeasePurpose;
+use millpond::transfer::repair::{Replacement, DamagedFile, find};
+use millpond::transfer::wire::{ChunkRequest, SnapshotManifest as SnapshotManifest, ManifestRequest, TransferRefusal};
+use millpond_api::backup::{BackupReport, BackupCounts};
 use ractor::concurrency::oneshot;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::store::{Store, StoreError};
-use super::{kept, seal};
+use super::store::{BackupStore, BackupStoreError};
+use super::{retention_entry, seal};
 use crate::backup::metrics::BackupMetrics;
-use crate::env::Lane;
+use crate::env::Pool;
 use crate::links::{CallError, FaultCode, Method};
 use crate::shards::copies::source;
-use crate::site::Site;
+use crate::context::NodeContext;
 
 /// The reason that a backup failed.
 #[derive(Debug, thiserror::Error)]
-pub enum RunError {
+pub enum BackupRunError {
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(#[from] BackupStoreError),
     #[error("cannot back up {shard}: {why}")]
     Shard {
         shard: ShardId,
@@ -51,23 +51,23 @@ pub enum RunError {
     )]
     Behind,
     #[error("the backup timed out after {:?}", limits::BACKUP_RUN_MAX)]
-    TooLong,
+    TimedOut,
     #[error("the backup was interrupted: {0}")]
     Interrupted(String),
 }
 
-impl RunError {
-    pub fn class(&self) -> Class {
+impl BackupRunError {
+    pub fn class(&self) -> ErrorClass {
         match self {
             Self::Store(error) => error.class(),
-            Self::Shard { .. } | Self::Behind | Self::TooLong | Self::Interrupted(_) => Class::Retry,
+            Self::Shard { .. } | Self::Behind | Self::TimedOut | Self::Interrupted(_) => ErrorClass::Retry,
         }
     }
 }
 
 /// Identifies one backup run.
 #[derive(Clone, Debug)]
-pub(super) struct Order {
+pub(super) struct BackupJob {
     pub(super) id: String,
     pub(super) cluster: ClusterId,
     /// Nanoseconds since the Unix epoch.
@@ -76,20 +76,20 @@ pub(super) struct Order {
 
 /// Tracks a backup's progress per shard and publishes the totals to the report.
 #[derive(Clone, Debug)]
-pub(super) struct Tally {
-    shards: Arc<Mutex<BTreeMap<ShardId, Counts>>>,
+pub(super) struct BackupProgress {
+    shards: Arc<Mutex<BTreeMap<ShardId, BackupCounts>>>,
     report: Arc<watch::Sender<BackupReport>>,
-    all: u64,
+    shard_count: u64,
 }
 
-impl Tally {
+impl BackupProgress {
     pub(super) fn new(report: Arc<watch::Sender<BackupReport>>, shards: u32) -> Self {
-        Self { shards: Arc::default(), report, all: u64::from(shards) }
+        Self { shards: Arc::default(), report, shard_count: u64::from(shards) }
     }
 
-    pub(super) fn total(&self) -> Counts {
+    pub(super) fn total(&self) -> BackupCounts {
         let shards = self.shards.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut total = Counts { shards: self.all, ..Counts::default() };
+        let mut total = BackupCounts { shards: self.shard_count, ..BackupCounts::default() };
         for counts in shards.values() {
             total.shards_done += counts.shards_done;
             total.segments += counts.segments;
@@ -103,7 +103,7 @@ impl Tally {
         total
     }
 
-    fn change(&self, shard: ShardId, change: impl FnOnce(&mut Counts)) {
+    fn update(&self, shard: ShardId, change: impl FnOnce(&mut BackupCounts)) {
         change(self.shards.lock().unwrap_or_else(PoisonError::into_inner).entry(shard).or_default());
         let total = self.total();
         self.report.send_modify(|report| {
@@ -115,108 +115,108 @@ impl Tally {
 }
 
 /// Runs a backup. The backup exists once this returns `Ok`.
-pub(super) async fn run(site: &Site, store: &Store, order: Order, tally: &Tally) -> Result<Manifest, RunError> {
+pub(super) async fn run(context: &NodeContext, store: &BackupStore, job: BackupJob, progress: &BackupProgress) -> Result<BackupManifest, BackupRunError> {
     let making = async {
-        let newest = store.newest(order.cluster).await?;
-        let known = Known::new(newest.as_ref(), store.segments(site.env.clock.now()).await?);
-        let shards = stream::iter((0..site.board.shards().count()).map(ShardId));
-        let shards = shards.map(|shard| back_up(site, store, shard, &known, tally));
+        let newest = store.newest(job.cluster).await?;
+        let known = StoreContents::new(newest.as_ref(), store.segments(context.env.clock.now()).await?);
+        let shards = stream::iter((0..context.state.shards().count()).map(ShardId));
+        let shards = shards.map(|shard| back_up(context, store, shard, &known, progress));
         let shards: Vec<ShardEntry> = shards.buffered(limits::BACKUP_SHARDS_AT_ONCE).try_collect().await?;
-        let manifest = Manifest {
-            id: order.id,
-            cluster: order.cluster.0,
-            name: site.config.cluster.name.as_str().to_owned(),
+        let manifest = BackupManifest {
+            id: job.id,
+            cluster: job.cluster.0,
+            name: context.config.cluster.name.as_str().to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            node: site.env.node.0,
-            began: order.began,
-            ended: site.env.clock.now(),
-            retention: Some(kept(&site.config.cluster.retention)),
+            node: context.env.node.0,
+            began: job.began,
+            ended: context.env.clock.now(),
+            retention: Some(retention_entry(&context.config.cluster.retention)),
             shards,
         };
-        store.publish(&manifest, &access(site).await?).await?;
+        store.publish(&manifest, &access(context).await?).await?;
         Ok(manifest)
     };
-    tokio::time::timeout(limits::BACKUP_RUN_MAX, making).await.unwrap_or(Err(RunError::TooLong))
+    tokio::time::timeout(limits::BACKUP_RUN_MAX, making).await.unwrap_or(Err(BackupRunError::TimedOut))
 }
 
 /// Returns the cluster's tokens and limits. Waits for the metadata replica to catch up, because a node that has just started or is
 /// partitioned would return stale ones.
-async fn access(site: &Site) -> Result<AccessEntry, RunError> {
+async fn access(context: &NodeContext) -> Result<AccessEntry, BackupRunError> {
     let follows = || {
-        let standing = site.board.shards().status(ShardId::METADATA);
-        standing.is_some_and(|standing| standing.leader.is_some() && standing.applied >= standing.committed)
+        let report = context.state.shards().status(ShardId::METADATA);
+        report.is_some_and(|report| report.leader.is_some() && report.applied >= report.committed)
     };
     let deadline = Instant::now() + limits::ACCESS_APPLIED_WITHIN;
     while !follows() {
         if Instant::now() >= deadline {
-            return Err(RunError::Behind);
+            return Err(BackupRunError::Behind);
         }
         sleep(limits::ACCESS_APPLIED_POLL).await;
     }
-    Ok(AccessEntry::from(site.board.cluster().borrow().access()))
+    Ok(AccessEntry::from(context.state.cluster().borrow().access()))
 }
 
 /// Retires all but the newest `keep` backups of a cluster and deletes objects that are no longer needed.
-pub(super) async fn clear(site: &Site, store: &Store, cluster: ClusterId, keep: u64) -> Result<(), StoreError> {
-    let catalogue = store.catalogue(site.env.clock.now()).await?;
+pub(super) async fn expire_old_backups(context: &NodeContext, store: &BackupStore, cluster: ClusterId, keep: u64) -> Result<(), BackupStoreError> {
+    let catalogue = store.catalogue(context.env.clock.now()).await?;
     let expiry = expire(&catalogue, cluster, usize::try_from(keep).unwrap_or(usize::MAX));
     for id in &expiry.retire {
         tracing::info!(%id, "retiring an old backup");
         store.retire(id).await?;
     }
     for object in &expiry.files {
-        store.drop_segment(object).await?;
+        store.delete_segment(object).await?;
     }
     for id in &expiry.forget {
-        store.forget(id).await?;
+        store.delete_retired(id).await?;
     }
     Ok(())
 }
 
 /// The reason that an attempt to back up a shard failed.
-enum Hitch {
+enum AttemptError {
     /// A retry may succeed.
-    Again(String),
+    Retry(String),
     /// A node's file is missing or does not match its manifest.
-    Unfit(String),
+    Damaged(String),
     /// A retry would not help.
-    End(RunError),
+    Fatal(BackupRunError),
 }
 
-impl Hitch {
-    /// Turns `Unfit` into `Again`, for a request that does not concern a file.
-    fn again(self) -> Self {
+impl AttemptError {
+    /// Turns `Damaged` into `Retry`, for a request that does not concern a file.
+    fn into_retry(self) -> Self {
         match self {
-            Self::Unfit(why) => Self::Again(why),
-            Self::Again(_) | Self::End(_) => self,
+            Self::Damaged(why) => Self::Retry(why),
+            Self::Retry(_) | Self::Fatal(_) => self,
         }
     }
 }
 
-impl From<StoreError> for Hitch {
-    fn from(error: StoreError) -> Self {
-        Self::End(error.into())
+impl From<BackupStoreError> for AttemptError {
+    fn from(error: BackupStoreError) -> Self {
+        Self::Fatal(error.into())
     }
 }
 
 async fn back_up(
-    site: &Site,
-    store: &Store,
+    context: &NodeContext,
+    store: &BackupStore,
     shard: ShardId,
-    known: &Known,
-    tally: &Tally,
-) -> Result<ShardEntry, RunError> {
+    known: &StoreContents,
+    progress: &BackupProgress,
+) -> Result<ShardEntry, BackupRunError> {
     let mut uploaded = BTreeMap::new();
-    let (mut why, mut unfit) = (String::new(), 0);
+    let (mut why, mut damaged) = (String::new(), 0);
     for _ in 0..limits::BACKUP_SHARD_ATTEMPTS {
-        tally.change(shard, |counts| *counts = Counts::default());
-        match attempt(site, store, shard, known, tally, &mut uploaded).await {
+        progress.update(shard, |counts| *counts = BackupCounts::default());
+        match attempt(context, store, shard, known, progress, &mut uploaded).await {
             Ok(entry) => return Ok(entry),
-            Err(Hitch::End(error)) => return Err(error),
-            Err(Hitch::Again(reason)) => why = reason,
-            Err(Hitch::Unfit(reason)) => {
-                (why, unfit) = (reason, unfit + 1);
-                if unfit == limits::BACKUP_UNFIT_ATTEMPTS {
+            Err(AttemptError::Fatal(error)) => return Err(error),
+            Err(AttemptError::Retry(reason)) => why = reason,
+            Err(AttemptError::Damaged(reason)) => {
+                (why, damaged) = (reason, damaged + 1);
+                if damaged == limits::BACKUP_DAMAGED_ATTEMPTS {
                     break;
                 }
             }
@@ -224,19 +224,19 @@ async fn back_up(
         tracing::info!(%shard, reason = %why, "retrying the backup of a shard");
         sleep(limits::BACKUP_SHARD_RETRY).await;
     }
-    Err(RunError::Shard { shard, why })
+    Err(BackupRunError::Shard { shard, why })
 }
 
 async fn attempt(
-    site: &Site,
-    store: &Store,
+    context: &NodeContext,
+    store: &BackupStore,
     shard: ShardId,
-    known: &Known,
-    tally: &Tally,
-    uploaded: &mut BTreeMap<String, Copied>,
-) -> Result<ShardEntry, Hitch> {
-    let leader = site.board.shards().leader(shard).ok_or_else(|| Hitch::Again("no leader is known".to_owned()))?;
-    let source = Source { site, shard, node: leader };
+    known: &StoreContents,
+    progress: &BackupProgress,
+    uploaded: &mut BTreeMap<String, UploadedSegment>,
+) -> Result<ShardEntry, AttemptError> {
+    let leader = context.state.shards().leader(shard).ok_or_else(|| AttemptError::Retry("no leader is known".to_owned()))?;
+    let source = BackupSource { context, shard, node: leader };
     let (position, steps) = match source.seal().await? {
         Some(snapshot) => {
             let steps = plan(shard, &snapshot.segments, known);
@@ -244,26 +244,26 @@ async fn attempt(
         }
         None => (Position::default(), Vec::new()),
     };
-    tally.change(shard, |counts| {
+    progress.update(shard, |counts| {
         let entries = || steps.iter().map(|(step, _)| entry_of(step));
         (counts.segments, counts.bytes) = (steps.len() as u64, entries().map(|entry| entry.bytes).sum());
     });
     let mut segments = Vec::with_capacity(steps.len());
     for (step, lease) in &steps {
         let (entry, fresh, elsewhere) = match step {
-            Step::Reuse(entry) => (*entry, false, false),
-            Step::Upload(entry) => {
+            SegmentAction::Reuse(entry) => (*entry, false, false),
+            SegmentAction::Upload(entry) => {
                 let object = entry.object();
                 let copied = match uploaded.get(&object) {
                     Some(copied) => *copied,
-                    None => source.copy(*lease, *entry, store).await?,
+                    None => source.upload_with_fallback(*lease, *entry, store).await?,
                 };
                 uploaded.insert(object, copied);
-                (copied.entry, true, copied.elsewhere)
+                (copied.entry, true, copied.from_other_replica)
             }
         };
-        site.metrics.of::<BackupMetrics>().backed_up(if fresh { "uploaded" } else { "reused" }, entry.bytes);
-        tally.change(shard, |counts| {
+        context.metrics.of::<BackupMetrics>().backed_up(if fresh { "uploaded" } else { "reused" }, entry.bytes);
+        progress.update(shard, |counts| {
             counts.segments_elsewhere += u64::from(elsewhere);
             let (segments, bytes) = if fresh {
                 (&mut counts.segments_uploaded, &mut counts.bytes_uploaded)
@@ -275,170 +275,170 @@ async fn attempt(
         });
         segments.push(entry);
     }
-    tally.change(shard, |counts| counts.shards_done = 1);
+    progress.update(shard, |counts| counts.shards_done = 1);
     Ok(ShardEntry::new(shard, position, segments))
 }
 
-fn entry_of(step: &Step) -> &SegmentEntry {
+fn entry_of(step: &SegmentAction) -> &SegmentEntry {
     match step {
-        Step::Reuse(entry) | Step::Upload(entry) => entry,
+        SegmentAction::Reuse(entry) | SegmentAction::Upload(entry) => entry,
     }
 }
 
 /// A segment that was uploaded to the store.
 #[derive(Clone, Copy)]
-struct Copied {
+struct UploadedSegment {
     entry: SegmentEntry,
     /// Whether it was read from a replica other than the leader.
-    elsewhere: bool,
+    from_other_replica: bool,
 }
 
 /// A local or remote node to read a shard from. The leader is tried first.
 #[derive(Clone, Copy)]
-struct Source<'a> {
-    site: &'a Site,
+struct BackupSource<'a> {
+    context: &'a NodeContext,
     shard: ShardId,
     node: NodeId,
 }
 
-impl Source<'_> {
-    fn is_here(&self) -> bool {
-        self.node == self.site.env.node
+impl BackupSource<'_> {
+    fn is_local(&self) -> bool {
+        self.node == self.context.env.node
     }
 
     /// Asks the leader to snapshot all acknowledged records and lease the files. Returns `None` if the shard is empty.
-    async fn seal(&self) -> Result<Option<SnapshotManifest>, Hitch> {
-        let sealed = if self.is_here() {
-            seal::sealed(self.site, self.node, self.shard).await.map_err(|refusal| hitch(refusal).again())?
+    async fn seal(&self) -> Result<Option<SnapshotManifest>, AttemptError> {
+        let sealed = if self.is_local() {
+            seal::sealed(self.context, self.node, self.shard).await.map_err(|refusal| attempt_error(refusal).into_retry())?
         } else {
             let body = SealRequest { shard: self.shard }.encode();
-            let call = self.site.links.call(self.node, Method::Seal, body, limits::BACKUP_SEAL_DEADLINE);
-            let answer = call.await.map_err(|error| failed(error).again())?;
-            Sealed::decode(&answer).map_err(|error| Hitch::Again(error.to_string()))?
+            let call = self.context.links.call(self.node, Method::Seal, body, limits::BACKUP_SEAL_DEADLINE);
+            let answer = call.await.map_err(|error| from_call_error(error).into_retry())?;
+            SealResponse::decode(&answer).map_err(|error| AttemptError::Retry(error.to_string()))?
         };
         let read = |bytes: &serde_bytes::ByteBuf| SnapshotManifest::decode(bytes);
         let manifest = sealed.manifest.as_ref().map(read).transpose();
-        let manifest = manifest.map_err(|error| Hitch::Again(error.to_string()))?;
+        let manifest = manifest.map_err(|error| AttemptError::Retry(error.to_string()))?;
         match (&manifest, sealed.end) {
-            (None, end) if end > Offset(0) => Err(Hitch::Again("the leader returned no snapshot".to_owned())),
+            (None, end) if end > Offset(0) => Err(AttemptError::Retry("the leader returned no snapshot".to_owned())),
             _ => Ok(manifest),
         }
     }
 
     /// Uploads a segment from the leader's node. Falls back to other replicas if the leader's file does not match its manifest.
-    async fn copy(&self, lease: u64, entry: SegmentEntry, store: &Store) -> Result<Copied, Hitch> {
-        let why = match self.read(lease, entry, store).await {
-            Ok(()) => return Ok(Copied { entry, elsewhere: false }),
-            Err(Hitch::Unfit(why)) => why,
-            Err(hitch) => return Err(hitch),
+    async fn upload_with_fallback(&self, lease: u64, entry: SegmentEntry, store: &BackupStore) -> Result<UploadedSegment, AttemptError> {
+        let why = match self.upload(lease, entry, store).await {
+            Ok(()) => return Ok(UploadedSegment { entry, from_other_replica: false }),
+            Err(AttemptError::Damaged(why)) => why,
+            Err(attempt_error) => return Err(attempt_error),
         };
         let (shard, node, from, to) = (self.shard, self.node, entry.from, entry.to);
         tracing::warn!(%shard, node = node.0, from, to, reason = %why, "segment is damaged on the leader; trying other replicas");
-        self.report(Offset(from)).await;
-        let homes: BTreeSet<NodeId> = self.site.board.cluster().borrow().homes(shard).into_values().collect();
-        let others: Vec<NodeId> = homes.into_iter().filter(|home| *home != node).collect();
-        let mut whys = vec![format!("offsets {from} to {to} on node {node}: {why}")];
+        self.request_scrub(Offset(from)).await;
+        let replica_nodes: BTreeSet<NodeId> = self.context.state.cluster().borrow().replica_locations(shard).into_values().collect();
+        let others: Vec<NodeId> = replica_nodes.into_iter().filter(|home| *home != node).collect();
+        let mut reasons = vec![format!("offsets {from} to {to} on node {node}: {why}")];
         for node in &others {
-            match (Self { node: *node, ..*self }).read_same(entry, store).await {
+            match (Self { node: *node, ..*self }).upload_equivalent(entry, store).await {
                 Ok(entry) => {
                     tracing::info!(%shard, node = node.0, from, to, "read the segment from another replica");
-                    return Ok(Copied { entry, elsewhere: true });
+                    return Ok(UploadedSegment { entry, from_other_replica: true });
                 }
-                Err(Hitch::Again(why) | Hitch::Unfit(why)) => whys.push(format!("node {node}: {why}")),
-                Err(Hitch::End(error)) => return Err(Hitch::End(error)),
+                Err(AttemptError::Retry(why) | AttemptError::Damaged(why)) => reasons.push(format!("node {node}: {why}")),
+                Err(AttemptError::Fatal(error)) => return Err(AttemptError::Fatal(error)),
             }
         }
         if others.is_empty() {
-            return Err(Hitch::Unfit(format!("{}; no other node has a replica", whys.join("; "))));
+            return Err(AttemptError::Damaged(format!("{}; no other node has a replica", reasons.join("; "))));
         }
-        Err(Hitch::Again(whys.join("; ")))
+        Err(AttemptError::Retry(reasons.join("; ")))
     }
 
     /// Asks the source node to scrub one of its segments.
-    async fn report(&self, offset: Offset) {
-        if self.is_here() {
-            return seal::look(self.site, self.shard, offset);
+    async fn request_scrub(&self, offset: Offset) {
+        if self.is_local() {
+            return seal::scrub_segment(self.context, self.shard, offset);
         }
-        let body = LookRequest { shard: self.shard, offset }.encode();
-        let call = self.site.links.call(self.node, Method::Seal, body, limits::TRANSFER_MANIFEST_DEADLINE);
+        let body = ScrubRequest { shard: self.shard, offset }.encode();
+        let call = self.context.links.call(self.node, Method::Seal, body, limits::TRANSFER_MANIFEST_DEADLINE);
         // If the node is unreachable or does not support the request, its scrubber finds the damage later.
         drop(call.await);
     }
 
     /// Uploads this node's segment with the same records as the leader's `entry`. Its bytes may differ. Returns the uploaded segment.
-    async fn read_same(&self, entry: SegmentEntry, store: &Store) -> Result<SegmentEntry, Hitch> {
-        let manifest = if self.is_here() {
+    async fn upload_equivalent(&self, entry: SegmentEntry, store: &BackupStore) -> Result<SegmentEntry, AttemptError> {
+        let manifest = if self.is_local() {
             let (reply, manifest) = oneshot();
-            let (site, node, shard) = (self.site.clone(), self.node, self.shard);
+            let (context, node, shard) = (self.context.clone(), self.node, self.shard);
             // A panic drops the sender, which the receiver detects.
-            let work = move || drop(reply.send(source::newest(&site, node, Purpose::Backup, shard)));
-            self.site.env.blocking.run(Lane::Files, Box::new(work));
-            let manifest = manifest.await.map_err(|_| Hitch::Again("reading a snapshot panicked".to_owned()))?;
-            manifest.map_err(hitch)?
+            let work = move || drop(reply.send(source::newest(&context, node, LeasePurpose::Backup, shard)));
+            self.context.env.blocking.run(Pool::Files, Box::new(work));
+            let manifest = manifest.await.map_err(|_| AttemptError::Retry("reading a snapshot panicked".to_owned()))?;
+            manifest.map_err(attempt_error)?
         } else {
             let body = ManifestRequest { shard: self.shard, keep: true }.encode();
-            let call = self.site.links.call(self.node, Method::Manifest, body, limits::TRANSFER_MANIFEST_DEADLINE);
-            let answer = call.await.map_err(failed)?;
-            SnapshotManifest::decode(&answer).map_err(|error| Hitch::Again(error.to_string()))?
+            let call = self.context.links.call(self.node, Method::Manifest, body, limits::TRANSFER_MANIFEST_DEADLINE);
+            let answer = call.await.map_err(from_call_error)?;
+            SnapshotManifest::decode(&answer).map_err(|error| AttemptError::Retry(error.to_string()))?
         };
-        let Offer::Segment(theirs) =
-            find(self.node, &manifest, &Wanted::Segment(entry.meta())).map_err(Hitch::Unfit)?
+        let Replacement::Segment(theirs) =
+            find(self.node, &manifest, &DamagedFile::Segment(entry.meta())).map_err(AttemptError::Damaged)?
         else {
-            return Err(Hitch::Unfit("the node has no such segment".to_owned()));
+            return Err(AttemptError::Damaged("the node has no such segment".to_owned()));
         };
         let entry = SegmentEntry::from(&theirs);
-        self.read(manifest.lease, entry, store).await?;
+        self.upload(manifest.lease, entry, store).await?;
         Ok(entry)
     }
 
     /// Uploads a segment from the source node to the store.
-    async fn read(&self, lease: u64, entry: SegmentEntry, store: &Store) -> Result<(), Hitch> {
+    async fn upload(&self, lease: u64, entry: SegmentEntry, store: &BackupStore) -> Result<(), AttemptError> {
         let mut upload = store.upload(entry).await?;
-        let questions = Offer::Segment(entry.meta()).questions(self.shard, lease);
+        let requests = Replacement::Segment(entry.meta()).chunk_requests(self.shard, lease);
         let mut pieces =
-            stream::iter(questions.map(|question| self.piece(question))).buffered(limits::TRANSFER_CHUNKS_IN_FLIGHT);
+            stream::iter(requests.map(|request| self.fetch_chunk(request))).buffered(limits::TRANSFER_CHUNKS_IN_FLIGHT);
         while let Some(piece) = pieces.next().await {
             upload.push(&piece?).await?;
         }
         match upload.finish().await {
-            Err(StoreError::Altered { .. }) => {
-                Err(Hitch::Unfit("the file's hash does not match its manifest".to_owned()))
+            Err(BackupStoreError::HashMismatch { .. }) => {
+                Err(AttemptError::Damaged("the file's hash does not match its manifest".to_owned()))
             }
             finished => Ok(finished?),
         }
     }
 
     /// Fetches one chunk of a file. Retries after a delay if the node is overloaded.
-    async fn piece(&self, request: ChunkRequest) -> Result<Bytes, Hitch> {
+    async fn fetch_chunk(&self, request: ChunkRequest) -> Result<Bytes, AttemptError> {
         let mut why = String::new();
         for _ in 0..limits::TRANSFER_ROUNDS_MAX {
-            sleep(self.site.transfers.reserve(u64::from(request.length))).await;
-            if self.is_here() {
-                return self.piece_here(request).await;
+            sleep(self.context.transfers.reserve(u64::from(request.length))).await;
+            if self.is_local() {
+                return self.read_local_chunk(request).await;
             }
             let call =
-                self.site.links.call(self.node, Method::Chunk, request.encode(), limits::TRANSFER_CHUNK_DEADLINE);
+                self.context.links.call(self.node, Method::Chunk, request.encode(), limits::TRANSFER_CHUNK_DEADLINE);
             match call.await {
                 Ok(piece) if piece.len() == request.length as usize => return Ok(piece),
                 Ok(_) => {
-                    return Err(Hitch::Again("received a chunk with the wrong length".to_owned()));
+                    return Err(AttemptError::Retry("received a chunk with the wrong length".to_owned()));
                 }
                 Err(error) if is_busy(&error) => why = error.to_string(),
-                Err(error) => return Err(failed(error)),
+                Err(error) => return Err(from_call_error(error)),
             }
             sleep(limits::TRANSFER_RETRY).await;
         }
-        Err(Hitch::Again(why))
+        Err(AttemptError::Retry(why))
     }
 
-    async fn piece_here(&self, request: ChunkRequest) -> Result<Bytes, Hitch> {
+    async fn read_local_chunk(&self, request: ChunkRequest) -> Result<Bytes, AttemptError> {
         let (reply, piece) = oneshot();
-        let (site, node) = (self.site.clone(), self.node);
+        let (context, node) = (self.context.clone(), self.node);
         // If the receiver is gone, the backup was abandoned.
-        let work = move || drop(reply.send(source::piece(&site, node, request)));
-        self.site.env.blocking.run(Lane::Files, Box::new(work));
-        let piece = piece.await.map_err(|_| Hitch::Again("reading a file panicked".to_owned()))?;
-        piece.map_err(hitch)
+        let work = move || drop(reply.send(source::read_leased_chunk(&context, node, request)));
+        self.context.env.blocking.run(Pool::Files, Box::new(work));
+        let piece = piece.await.map_err(|_| AttemptError::Retry("reading a file panicked".to_owned()))?;
+        piece.map_err(attempt_error)
     }
 }
 
@@ -450,22 +450,22 @@ fn is_busy(error: &CallError) -> bool {
     }
 }
 
-fn hitch(refusal: Refusal) -> Hitch {
+fn attempt_error(refusal: TransferRefusal) -> AttemptError {
     match refusal {
-        Refusal::NoSnapshot => Hitch::Again("the source node has no snapshot".to_owned()),
-        Refusal::Gone => Hitch::Unfit("the source node no longer has the complete file".to_owned()),
-        Refusal::Busy => Hitch::Again("the source node is busy".to_owned()),
-        Refusal::Failed(why) => Hitch::Unfit(why),
+        TransferRefusal::NoSnapshot => AttemptError::Retry("the source node has no snapshot".to_owned()),
+        TransferRefusal::Gone => AttemptError::Damaged("the source node no longer has the complete file".to_owned()),
+        TransferRefusal::Busy => AttemptError::Retry("the source node is busy".to_owned()),
+        TransferRefusal::Failed(why) => AttemptError::Damaged(why),
     }
 }
 
-fn failed(error: CallError) -> Hitch {
+fn from_call_error(error: CallError) -> AttemptError {
     match error {
-        CallError::Fault { fault, .. } if fault.code == FaultCode::Application => hitch(Refusal::decode(&fault.detail)),
+        CallError::Fault { fault, .. } if fault.code == FaultCode::Application => attempt_error(TransferRefusal::decode(&fault.detail)),
         CallError::Fault { .. }
         | CallError::Overloaded(_)
         | CallError::Timeout(_)
         | CallError::Unreachable(_)
-        | CallError::TooLarge(_) => Hitch::Again(error.to_string()),
+        | CallError::TooLarge(_) => AttemptError::Retry(error.to_string()),
     }
 }

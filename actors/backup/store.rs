@@ -11,10 +11,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use millpond::backup::{
-    AccessEntry, BackupError, Catalogue, Dated, Listed, Manifest, RestoreProgress, SegmentEntry, manifest_id,
+    AccessEntry, BackupError, BackupCatalogue, RetiredManifest, ListedObject, BackupManifest, RestoreProgress, SegmentEntry, manifest_id,
 };
-use millpond::class::Class;
-use millpond::config::{StorePlace, StoreUrl};
+use millpond::class::ErrorClass;
+use millpond::config::{StoreLocation, StoreUrl};
 use millpond::id::ClusterId;
 use millpond::limits;
 use object_store::aws::AmazonS3Builder;
@@ -46,10 +46,10 @@ fn has_credentials() -> bool {
 
 /// An error from a backup store.
 #[derive(Debug, thiserror::Error)]
-pub enum StoreError {
+pub enum BackupStoreError {
     /// The store rejected a request or is unreachable.
     #[error("cannot {action} {name} in {url}: {source}{advice}")]
-    Store {
+    BackupStore {
         action: &'static str,
         /// The object or directory, relative to the URL.
         name: String,
@@ -71,7 +71,7 @@ pub enum StoreError {
     },
     /// The stored object's size differs from the uploaded size.
     #[error("incomplete upload: {url} has {found} of the {bytes} bytes of {name}")]
-    Cut {
+    IncompleteUpload {
         url: String,
         /// The object, relative to the URL.
         name: String,
@@ -82,17 +82,17 @@ pub enum StoreError {
     },
     /// The data to upload does not match the snapshot's manifest.
     #[error("{name} was not uploaded: its hash does not match the manifest")]
-    Altered {
+    HashMismatch {
         /// The object, relative to the URL.
         name: String,
     },
 }
 
-impl StoreError {
-    pub fn class(&self) -> Class {
+impl BackupStoreError {
+    pub fn class(&self) -> ErrorClass {
         match self {
-            Self::Store { .. } | Self::Cut { .. } | Self::Altered { .. } => Class::Retry,
-            Self::Open { .. } | Self::Missing { .. } => Class::Refuse,
+            Self::BackupStore { .. } | Self::IncompleteUpload { .. } | Self::HashMismatch { .. } => ErrorClass::Retry,
+            Self::Open { .. } | Self::Missing { .. } => ErrorClass::Refuse,
             Self::Content { source, .. } => source.class(),
         }
     }
@@ -100,7 +100,7 @@ impl StoreError {
 
 /// An open backup store. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Store {
+pub struct BackupStore {
     url: Arc<str>,
     prefix: Path,
     objects: Arc<dyn ObjectStore>,
@@ -108,31 +108,31 @@ pub struct Store {
 
 /// An object's size and modification time, in nanoseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug)]
-struct Found {
+struct ObjectInfo {
     bytes: u64,
     written: i64,
 }
 
-impl Store {
+impl BackupStore {
     /// Opens the store at `url` for reading. Blocks briefly.
     ///
     /// # Errors
     /// Fails if the directory does not exist or the environment lacks the settings for the bucket.
-    pub fn open(url: &StoreUrl) -> Result<Self, StoreError> {
-        let failed = |why: String| StoreError::Open { url: url.to_string(), why };
+    pub fn open(url: &StoreUrl) -> Result<Self, BackupStoreError> {
+        let failed = |why: String| BackupStoreError::Open { url: url.to_string(), why };
         let refused = |error: object_store::Error| failed(error.to_string());
-        let (objects, prefix): (Arc<dyn ObjectStore>, Path) = match url.place() {
-            StorePlace::Folder(path) => {
+        let (objects, prefix): (Arc<dyn ObjectStore>, Path) = match url.location() {
+            StoreLocation::Directory(path) => {
                 if !std::path::Path::new(path).is_dir() {
                     return Err(failed("no such directory".to_owned()));
                 }
-                let folder = LocalFileSystem::new_with_prefix(path).map_err(refused)?;
-                (Arc::new(folder.with_fsync(true)), Path::default())
+                let dir = LocalFileSystem::new_with_prefix(path).map_err(refused)?;
+                (Arc::new(dir.with_fsync(true)), Path::default())
             }
-            StorePlace::Bucket { name, prefix } => {
+            StoreLocation::Bucket { name, prefix } => {
                 // The crypto provider is process-wide and may already be installed.
                 drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
-                let bucket = AmazonS3Builder::from_env().with_bucket_name(name).with_retry(patience());
+                let bucket = AmazonS3Builder::from_env().with_bucket_name(name).with_retry(retry_config());
                 let bucket = bucket.build().map_err(refused)?;
                 (Arc::new(bucket), Path::parse(prefix).map_err(|error| failed(error.to_string()))?)
             }
@@ -140,102 +140,102 @@ impl Store {
         Ok(Self { url: url.as_str().into(), prefix, objects })
     }
 
-    /// Like [`Store::open`], but for writing: creates the directory if it does not exist.
-    pub fn create(url: &StoreUrl) -> Result<Self, StoreError> {
-        if let StorePlace::Folder(path) = url.place() {
+    /// Like [`BackupStore::open`], but for writing: creates the directory if it does not exist.
+    pub fn create(url: &StoreUrl) -> Result<Self, BackupStoreError> {
+        if let StoreLocation::Directory(path) = url.location() {
             let made = std::fs::create_dir_all(path);
-            made.map_err(|error| StoreError::Open { url: url.to_string(), why: error.to_string() })?;
+            made.map_err(|error| BackupStoreError::Open { url: url.to_string(), why: error.to_string() })?;
         }
         Self::open(url)
     }
 
-    fn path(&self, folder: &str, name: &str) -> Path {
-        self.prefix.clone().join(folder).join(name)
+    fn path(&self, dir: &str, name: &str) -> Path {
+        self.prefix.clone().join(dir).join(name)
     }
 
-    fn failed<'a>(
+    fn request_error<'a>(
         &'a self,
         action: &'static str,
         name: &'a str,
-    ) -> impl FnOnce(object_store::Error) -> StoreError + 'a {
+    ) -> impl FnOnce(object_store::Error) -> BackupStoreError + 'a {
         move |source| {
             let (url, name) = (self.url.to_string(), name.to_owned());
             if matches!(source, object_store::Error::NotFound { .. }) {
-                return StoreError::Missing { url, name };
+                return BackupStoreError::Missing { url, name };
             }
             let advice = if url.starts_with("s3://") && !has_credentials() { NO_CREDENTIALS } else { "" };
-            StoreError::Store { action, name, url, source: Box::new(source), advice }
+            BackupStoreError::BackupStore { action, name, url, source: Box::new(source), advice }
         }
     }
 
-    fn content(&self, source: BackupError) -> StoreError {
-        StoreError::Content { url: self.url.to_string(), source: Box::new(source) }
+    fn content_error(&self, source: BackupError) -> BackupStoreError {
+        BackupStoreError::Content { url: self.url.to_string(), source: Box::new(source) }
     }
 
-    async fn get(&self, folder: &str, name: &str) -> Result<Bytes, StoreError> {
-        let shown = format!("{folder}/{name}");
-        let found = self.objects.get(&self.path(folder, name)).await.map_err(self.failed("read", &shown))?;
-        found.bytes().await.map_err(self.failed("read", &shown))
+    async fn get(&self, dir: &str, name: &str) -> Result<Bytes, BackupStoreError> {
+        let shown = format!("{dir}/{name}");
+        let found = self.objects.get(&self.path(dir, name)).await.map_err(self.request_error("read", &shown))?;
+        found.bytes().await.map_err(self.request_error("read", &shown))
     }
 
-    async fn put(&self, folder: &str, name: &str, bytes: Bytes) -> Result<(), StoreError> {
-        let shown = format!("{folder}/{name}");
-        let put = self.objects.put(&self.path(folder, name), bytes.into()).await;
-        put.map(drop).map_err(self.failed("write", &shown))
+    async fn put(&self, dir: &str, name: &str, bytes: Bytes) -> Result<(), BackupStoreError> {
+        let shown = format!("{dir}/{name}");
+        let put = self.objects.put(&self.path(dir, name), bytes.into()).await;
+        put.map(drop).map_err(self.request_error("write", &shown))
     }
 
     /// Deletes an object. Succeeds if it does not exist.
-    async fn remove(&self, folder: &str, name: &str) -> Result<(), StoreError> {
-        match self.objects.delete(&self.path(folder, name)).await {
+    async fn remove(&self, dir: &str, name: &str) -> Result<(), BackupStoreError> {
+        match self.objects.delete(&self.path(dir, name)).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failed("remove", &format!("{folder}/{name}"))(error)),
+            Err(error) => Err(self.request_error("remove", &format!("{dir}/{name}"))(error)),
         }
     }
 
-    async fn list(&self, folder: &str) -> Result<BTreeMap<String, Found>, StoreError> {
-        let listing = self.objects.list(Some(&self.prefix.clone().join(folder)));
+    async fn list(&self, dir: &str) -> Result<BTreeMap<String, ObjectInfo>, BackupStoreError> {
+        let listing = self.objects.list(Some(&self.prefix.clone().join(dir)));
         let found = listing.try_fold(BTreeMap::new(), |mut found, meta| async move {
             if let Some(name) = meta.location.filename() {
                 let written = meta.last_modified.timestamp_nanos_opt().unwrap_or(0);
-                found.insert(name.to_owned(), Found { bytes: meta.size, written });
+                found.insert(name.to_owned(), ObjectInfo { bytes: meta.size, written });
             }
             Ok(found)
         });
-        found.await.map_err(self.failed("list", folder))
+        found.await.map_err(self.request_error("list", dir))
     }
 
-    async fn ids(&self, folder: &str) -> Result<BTreeMap<String, Found>, StoreError> {
-        let found = self.list(folder).await?.into_iter();
+    async fn ids(&self, dir: &str) -> Result<BTreeMap<String, ObjectInfo>, BackupStoreError> {
+        let found = self.list(dir).await?.into_iter();
         Ok(found.filter_map(|(name, found)| Some((manifest_id(&name)?.to_owned(), found))).collect())
     }
 
     /// Returns the ids of all backups, oldest first.
-    pub async fn backups(&self) -> Result<Vec<String>, StoreError> {
+    pub async fn backups(&self) -> Result<Vec<String>, BackupStoreError> {
         Ok(self.ids(BACKUPS).await?.into_keys().collect())
     }
 
-    pub async fn manifest(&self, id: &str) -> Result<Manifest, StoreError> {
+    pub async fn manifest(&self, id: &str) -> Result<BackupManifest, BackupStoreError> {
         self.manifest_in(BACKUPS, id).await
     }
 
     /// Returns a backup's tokens and limits, or `None` if the version that made the backup did not save them.
-    pub async fn access(&self, id: &str) -> Result<Option<AccessEntry>, StoreError> {
+    pub async fn access(&self, id: &str) -> Result<Option<AccessEntry>, BackupStoreError> {
         let bytes = self.get(BACKUPS, &format!("{id}.json")).await?;
-        AccessEntry::decode(id, &bytes).map_err(|error| self.content(error))
+        AccessEntry::decode(id, &bytes).map_err(|error| self.content_error(error))
     }
 
-    async fn manifest_in(&self, folder: &str, id: &str) -> Result<Manifest, StoreError> {
-        let bytes = self.get(folder, &format!("{id}.json")).await?;
-        Manifest::decode(id, &bytes).map_err(|error| self.content(error))
+    async fn manifest_in(&self, dir: &str, id: &str) -> Result<BackupManifest, BackupStoreError> {
+        let bytes = self.get(dir, &format!("{id}.json")).await?;
+        BackupManifest::decode(id, &bytes).map_err(|error| self.content_error(error))
     }
 
     /// Returns the newest readable backup of a cluster.
-    pub async fn newest(&self, cluster: ClusterId) -> Result<Option<Manifest>, StoreError> {
+    pub async fn newest(&self, cluster: ClusterId) -> Result<Option<BackupManifest>, BackupStoreError> {
         for id in self.backups().await?.into_iter().rev() {
             match self.manifest(&id).await {
                 Ok(manifest) if manifest.cluster() == cluster => return Ok(Some(manifest)),
-                Ok(_) | Err(StoreError::Missing { .. }) => {}
-                Err(error @ StoreError::Content { .. }) => tracing::warn!(%error, "skipping an unreadable backup"),
+                Ok(_) | Err(BackupStoreError::Missing { .. }) => {}
+                Err(error @ BackupStoreError::Content { .. }) => tracing::warn!(%error, "skipping an unreadable backup"),
                 Err(error) => return Err(error),
             }
         }
@@ -243,29 +243,29 @@ impl Store {
     }
 
     /// Writes the manifest, which makes the backup visible.
-    pub async fn publish(&self, manifest: &Manifest, access: &AccessEntry) -> Result<(), StoreError> {
+    pub async fn publish(&self, manifest: &BackupManifest, access: &AccessEntry) -> Result<(), BackupStoreError> {
         self.put(BACKUPS, &format!("{}.json", manifest.id), manifest.encode_with(Some(access))).await
     }
 
     /// Lists all segment objects. `now` is in nanoseconds since the Unix epoch.
-    pub async fn segments(&self, now: i64) -> Result<BTreeMap<String, Listed>, StoreError> {
+    pub async fn segments(&self, now: i64) -> Result<BTreeMap<String, ListedObject>, BackupStoreError> {
         let found = self.list(SEGMENTS).await?.into_iter();
-        Ok(found.map(|(name, found)| (name, Listed { bytes: found.bytes, age: age(now, found.written) })).collect())
+        Ok(found.map(|(name, found)| (name, ListedObject { bytes: found.bytes, age: age(now, found.written) })).collect())
     }
 
     /// Downloads a segment without verifying it.
-    pub async fn segment(&self, entry: &SegmentEntry) -> Result<Bytes, StoreError> {
+    pub async fn segment(&self, entry: &SegmentEntry) -> Result<Bytes, BackupStoreError> {
         self.get(SEGMENTS, &entry.object()).await
     }
 
     /// Starts uploading a segment.
-    pub async fn upload(&self, entry: SegmentEntry) -> Result<Upload, StoreError> {
+    pub async fn upload(&self, entry: SegmentEntry) -> Result<Upload, BackupStoreError> {
         let path = self.path(SEGMENTS, &entry.object());
         let large = entry.bytes > limits::BACKUP_PART_BYTES as u64;
         let name = format!("{SEGMENTS}/{}", entry.object());
         let parts = if large {
-            let upload = self.objects.put_multipart(&path).await.map_err(self.failed("write", &name))?;
-            Some(Parts::of(upload))
+            let upload = self.objects.put_multipart(&path).await.map_err(self.request_error("write", &name))?;
+            Some(AbortingUpload::new(upload))
         } else {
             None
         };
@@ -274,28 +274,28 @@ impl Store {
 
     /// Lists everything needed to decide what can be deleted. The read order matters: a manifest that moves from `backups/` to `retired/`
     /// is seen in at least one of them, and a segment that is written concurrently appears as recent.
-    pub async fn catalogue(&self, now: i64) -> Result<Catalogue, StoreError> {
+    pub async fn catalogue(&self, now: i64) -> Result<BackupCatalogue, BackupStoreError> {
         let (mut live, mut retired) = (Vec::new(), Vec::new());
         for id in self.backups().await? {
             match self.manifest(&id).await {
                 Ok(manifest) => live.push(manifest),
-                Err(StoreError::Missing { .. }) => {}
+                Err(BackupStoreError::Missing { .. }) => {}
                 Err(error) => return Err(error),
             }
         }
         for (id, found) in self.ids(RETIRED).await? {
             match self.manifest_in(RETIRED, &id).await {
-                Ok(manifest) => retired.push(Dated { manifest, age: age(now, found.written) }),
-                Err(StoreError::Missing { .. }) => {}
+                Ok(manifest) => retired.push(RetiredManifest { manifest, age: age(now, found.written) }),
+                Err(BackupStoreError::Missing { .. }) => {}
                 Err(error) => return Err(error),
             }
         }
         let files = self.segments(now).await?.into_iter().map(|(name, listed)| (name, listed.age)).collect();
-        Ok(Catalogue { live, retired, files })
+        Ok(BackupCatalogue { live, retired, files })
     }
 
     /// Retires a backup. Its segments are kept for a grace period.
-    pub async fn retire(&self, id: &str) -> Result<(), StoreError> {
+    pub async fn retire(&self, id: &str) -> Result<(), BackupStoreError> {
         let name = format!("{id}.json");
         let bytes = self.get(BACKUPS, &name).await?;
         self.put(RETIRED, &name, bytes).await?;
@@ -303,36 +303,36 @@ impl Store {
     }
 
     /// Deletes a retired manifest.
-    pub async fn forget(&self, id: &str) -> Result<(), StoreError> {
+    pub async fn delete_retired(&self, id: &str) -> Result<(), BackupStoreError> {
         self.remove(RETIRED, &format!("{id}.json")).await
     }
 
     /// Deletes a segment that no manifest references.
-    pub async fn drop_segment(&self, object: &str) -> Result<(), StoreError> {
+    pub async fn delete_segment(&self, object: &str) -> Result<(), BackupStoreError> {
         self.remove(SEGMENTS, object).await
     }
 
     /// Returns the progress of restoring a backup into a cluster, or `None` if that restore never started.
-    pub async fn progress(&self, backup: &str, cluster: ClusterId) -> Result<Option<RestoreProgress>, StoreError> {
+    pub async fn progress(&self, backup: &str, cluster: ClusterId) -> Result<Option<RestoreProgress>, BackupStoreError> {
         match self.get(RESTORES, &RestoreProgress::object(backup, cluster)).await {
             Ok(bytes) => {
-                RestoreProgress::decode(backup, cluster, &bytes).map(Some).map_err(|error| self.content(error))
+                RestoreProgress::decode(backup, cluster, &bytes).map(Some).map_err(|error| self.content_error(error))
             }
-            Err(StoreError::Missing { .. }) => Ok(None),
+            Err(BackupStoreError::Missing { .. }) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
     /// Saves the progress of a restore.
-    pub async fn note(&self, progress: &RestoreProgress) -> Result<(), StoreError> {
+    pub async fn save_progress(&self, progress: &RestoreProgress) -> Result<(), BackupStoreError> {
         let name = RestoreProgress::object(&progress.backup, ClusterId(progress.cluster));
         self.put(RESTORES, &name, progress.encode()).await
     }
 }
 
 /// Returns the retry limits for store requests. They are low so that an unreachable store is reported quickly.
-fn patience() -> RetryConfig {
-    let (max_retries, retry_timeout) = (limits::BACKUP_STORE_RETRIES, limits::BACKUP_STORE_PATIENCE);
+fn retry_config() -> RetryConfig {
+    let (max_retries, retry_timeout) = (limits::BACKUP_STORE_RETRIES, limits::BACKUP_STORE_RETRY_TIMEOUT);
     RetryConfig { max_retries, retry_timeout, ..RetryConfig::default() }
 }
 
@@ -341,17 +341,17 @@ fn age(now: i64, written: i64) -> Duration {
 }
 
 /// A multipart upload. The store keeps, and bills for, the parts until the upload is completed or aborted.
-struct Parts(Option<WriteMultipart>);
+struct AbortingUpload(Option<WriteMultipart>);
 
-impl Parts {
-    fn of(upload: Box<dyn MultipartUpload>) -> Self {
+impl AbortingUpload {
+    fn new(upload: Box<dyn MultipartUpload>) -> Self {
         Self(Some(WriteMultipart::new_with_chunk_size(upload, limits::BACKUP_PART_BYTES)))
     }
 
-    async fn push(&mut self, piece: &[u8]) -> object_store::Result<()> {
+    async fn push(&mut self, chunk: &[u8]) -> object_store::Result<()> {
         let Some(parts) = &mut self.0 else { return Ok(()) };
         parts.wait_for_capacity(limits::BACKUP_PARTS_IN_FLIGHT).await?;
-        parts.write(piece);
+        parts.write(chunk);
         Ok(())
     }
 
@@ -361,7 +361,7 @@ impl Parts {
     }
 }
 
-impl Drop for Parts {
+impl Drop for AbortingUpload {
     /// Aborts an unfinished upload. If the abort fails, cleanup is left to the store's own lifecycle rules.
     fn drop(&mut self) {
         if let Some(parts) = self.0.take()
@@ -374,10 +374,10 @@ impl Drop for Parts {
 
 /// A segment upload in progress. The object appears atomically when [`Upload::finish`] succeeds.
 pub struct Upload {
-    store: Store,
+    store: BackupStore,
     entry: SegmentEntry,
     name: String,
-    parts: Option<Parts>,
+    parts: Option<AbortingUpload>,
     small: Vec<u8>,
     hash: Box<Xxh3>,
     bytes: u64,
@@ -385,30 +385,30 @@ pub struct Upload {
 
 impl Upload {
     /// Appends the next chunk. Waits while the maximum number of parts is in flight.
-    pub async fn push(&mut self, piece: &[u8]) -> Result<(), StoreError> {
-        self.hash.update(piece);
-        self.bytes += piece.len() as u64;
+    pub async fn push(&mut self, chunk: &[u8]) -> Result<(), BackupStoreError> {
+        self.hash.update(chunk);
+        self.bytes += chunk.len() as u64;
         match &mut self.parts {
-            Some(parts) => parts.push(piece).await.map_err(self.store.failed("write", &self.name))?,
-            None => self.small.extend_from_slice(piece),
+            Some(parts) => parts.push(chunk).await.map_err(self.store.request_error("write", &self.name))?,
+            None => self.small.extend_from_slice(chunk),
         }
         Ok(())
     }
 
     /// Verifies the data's length and hash, completes the upload, and checks the size of the stored object.
-    pub async fn finish(self) -> Result<(), StoreError> {
+    pub async fn finish(self) -> Result<(), BackupStoreError> {
         let Self { store, entry, name, parts, small, hash, bytes } = self;
         if (bytes, hash.digest128()) != (entry.bytes, entry.hash) {
-            return Err(StoreError::Altered { name });
+            return Err(BackupStoreError::HashMismatch { name });
         }
         match parts {
-            Some(parts) => parts.finish().await.map_err(store.failed("write", &name))?,
+            Some(parts) => parts.finish().await.map_err(store.request_error("write", &name))?,
             None => store.put(SEGMENTS, &entry.object(), small.into()).await?,
         }
         let path = store.path(SEGMENTS, &entry.object());
-        let there = store.objects.head(&path).await.map_err(store.failed("check", &name))?;
+        let there = store.objects.head(&path).await.map_err(store.request_error("check", &name))?;
         let (url, found, bytes) = (store.url.to_string(), there.size, entry.bytes);
-        if found == bytes { Ok(()) } else { Err(StoreError::Cut { url, name, found, bytes }) }
+        if found == bytes { Ok(()) } else { Err(BackupStoreError::IncompleteUpload { url, name, found, bytes }) }
     }
 }
 
@@ -423,23 +423,23 @@ mod tests {
 
     /// A fake upload that signals when it is aborted.
     #[derive(Debug)]
-    struct Billed(UnboundedSender<()>);
+    struct FakeUpload(UnboundedSender<()>);
 
-    type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
+    type BoxedResult<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
 
-    impl MultipartUpload for Billed {
+    impl MultipartUpload for FakeUpload {
         fn put_part(&mut self, _data: PutPayload) -> UploadPart {
             Box::pin(async { Ok(()) })
         }
 
-        fn complete<'s: 'a, 'a>(&'s mut self) -> Answer<'a, PutResult>
+        fn complete<'s: 'a, 'a>(&'s mut self) -> BoxedResult<'a, PutResult>
         where
             Self: 'a,
         {
             Box::pin(async { Ok(PutResult { e_tag: None, version: None, extensions: Default::default() }) })
         }
 
-        fn abort<'s: 'a, 'a>(&'s mut self) -> Answer<'a, ()>
+        fn abort<'s: 'a, 'a>(&'s mut self) -> BoxedResult<'a, ()>
         where
             Self: 'a,
         {
@@ -450,14 +450,14 @@ mod tests {
 
     #[tokio::test]
     async fn dropping_an_unfinished_upload_aborts_it() {
-        let (sender, mut given_up) = unbounded_channel();
-        let mut parts = Parts::of(Box::new(Billed(sender.clone())));
+        let (sender, mut aborted) = unbounded_channel();
+        let mut parts = AbortingUpload::new(Box::new(FakeUpload(sender.clone())));
         parts.push(b"some").await.unwrap();
         parts.finish().await.unwrap();
-        let mut parts = Parts::of(Box::new(Billed(sender)));
+        let mut parts = AbortingUpload::new(Box::new(FakeUpload(sender)));
         parts.push(b"some").await.unwrap();
         drop(parts);
-        assert_eq!(given_up.recv().await, Some(()));
-        assert_eq!(given_up.recv().await, None, "the finished upload must not be aborted");
+        assert_eq!(aborted.recv().await, Some(()));
+        assert_eq!(aborted.recv().await, None, "the finished upload must not be aborted");
     }
 }

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use millpond::cluster::{Ages, Cluster, Command, Identity};
-use millpond::id::{Boot, NodeId, ShardId, StoreId};
-use millpond::storage::aside::set_aside;
+use millpond::cluster::{Generations, ClusterState, ClusterCommand, NodeIdentity};
+use millpond::id::{BootId, NodeId, ShardId, DataDirId};
+use millpond::storage::quarantine::quarantine;
 use millpond::storage::disk::Disk;
 use millpond::storage::registry::Registry;
 use millpond::storage::snapshot;
 use millpond::storage::wal::{RecoveryReport, Wal, WalOptions};
 
 use super::BootError;
-use crate::metadata::{StoredAges, StoredIdentity};
-use crate::shards::roster::{Roster, Standing};
+use crate::metadata::{StoredGenerations, StoredIdentity};
+use crate::shards::local_replicas::{LocalReplicas, LocalReplicaState};
 use crate::supervision::ActorError;
 
 /// Reduces a random `u64` to at most about a millisecond, in nanoseconds.
@@ -27,7 +27,7 @@ pub struct DataDir {
     /// The node's identity, and the boot id of this run.
     pub identity: StoredIdentity,
     /// The generation of this directory, and the last known generations of the peers' directories.
-    pub ages: Ages,
+    pub generations: Generations,
     /// The number of shards that the cluster was formed with, if this node knows it.
     pub shards: Option<u32>,
     pub report: RecoveryReport,
@@ -44,45 +44,45 @@ impl DataDir {
     ) -> Result<Self, BootError> {
         let mut registry = open_registry(disk)?;
         let actors = |error: ActorError| BootError::Actors(error.to_string());
-        let aged = StoredAges::read(&mut registry).map_err(actors)?;
+        let aged = StoredGenerations::read(&mut registry).map_err(actors)?;
         let mut identity = match StoredIdentity::read(&mut registry).map_err(actors)? {
             Some(stored) => stored,
             None => {
-                let store = StoreId(u128::from(random[0]) << 64 | u128::from(random[1]));
-                StoredIdentity { identity: Identity { store, node, belongs: None }, boot: Boot(0) }
+                let data_dir = DataDirId(u128::from(random[0]) << 64 | u128::from(random[1]));
+                StoredIdentity { identity: NodeIdentity { store: data_dir, node, belongs: None }, boot: BootId(0) }
             }
         };
         if let Some(belongs) = &identity.identity.belongs
             && !millpond::mutant!(LostLogAccepted)
         {
-            match Wal::newest_on(&**disk)? {
-                None => return Err(BootError::LogGone { cluster: belongs.formed.cluster, node }),
-                Some(newest) if newest < aged.log => return Err(BootError::LogOlder { node }),
+            match Wal::newest_generation_on(&**disk)? {
+                None => return Err(BootError::WalMissing { cluster: belongs.formed.cluster, node }),
+                Some(newest) if newest < aged.log => return Err(BootError::WalOutdated { node }),
                 Some(_) => {}
             }
         }
         // The random part keeps the boot ids of this directory and of a copy of it distinct, even if the clock went back.
         let next = identity.boot.0 + 1 + (random[2] >> BOOT_SPREAD_SHIFT);
-        identity.boot = Boot(u64::try_from(now).unwrap_or(0).max(next));
+        identity.boot = BootId(u64::try_from(now).unwrap_or(0).max(next));
         identity.write(&mut registry).map_err(actors)?;
         let (mut wal, report) = Wal::open(Arc::clone(disk), options, random[2])?;
         // Drops the entries of permanently removed replicas. This becomes durable with the first write.
-        let roster = Roster::read(&mut registry).map_err(actors)?;
+        let local_replicas = LocalReplicas::read(&mut registry).map_err(actors)?;
         for (shard, replica) in wal.shards() {
-            if shard != ShardId::METADATA && roster.standing(shard, replica).map_err(actors)? == Standing::Gone {
+            if shard != ShardId::METADATA && local_replicas.state(shard, replica).map_err(actors)? == LocalReplicaState::Removed {
                 wal.forget(shard, replica)?;
             }
         }
         let shards = stored_shard_count(&**disk, &mut wal);
-        let aged = StoredAges { ages: aged.ages.begin(identity.boot), log: wal.newest() };
+        let aged = StoredGenerations { ages: aged.ages.start_incarnation(identity.boot), log: wal.newest() };
         aged.write(&mut registry).map_err(actors)?;
-        Ok(Self { wal, registry, identity, ages: aged.ages, shards, report })
+        Ok(Self { wal, registry, identity, generations: aged.ages, shards, report })
     }
 
     /// Fails if the cluster was formed with a different number of shards. The number can never change.
     pub fn check_shards(&self, configured: u32) -> Result<(), BootError> {
         match self.shards.filter(|formed| *formed != configured && !millpond::mutant!(OtherShardsAccepted)) {
-            Some(formed) => Err(BootError::Shards { formed, configured }),
+            Some(formed) => Err(BootError::ShardCount { formed, configured }),
             None => Ok(()),
         }
     }
@@ -91,11 +91,11 @@ impl DataDir {
 /// Opens the registry. If it marks the directory as a stale copy, quarantines all contents and opens a new registry.
 fn open_registry(disk: &Arc<dyn Disk>) -> Result<Registry, BootError> {
     let mut registry = Registry::open(disk)?;
-    let Some(reason) = registry.aside()? else { return Ok(registry) };
+    let Some(reason) = registry.quarantine_reason()? else { return Ok(registry) };
     let stored = StoredIdentity::read(&mut registry).map_err(|error| BootError::Actors(error.to_string()))?;
-    let folder = format!("aside-{}", stored.map_or(StoreId(0), |stored| stored.identity.store));
+    let folder = format!("aside-{}", stored.map_or(DataDirId(0), |stored| stored.identity.store));
     drop(registry);
-    set_aside(&**disk, &folder).map_err(BootError::Aside)?;
+    quarantine(&**disk, &folder).map_err(BootError::Quarantine)?;
     let reason = String::from_utf8_lossy(&reason);
     tracing::warn!(folder, %reason, "the contents of the data directory were quarantined; delete them after this node has been replaced");
     Ok(Registry::open(disk)?)
@@ -105,7 +105,7 @@ fn open_registry(disk: &Arc<dyn Disk>) -> Result<Registry, BootError> {
 /// restarted node does not know yet which are committed. Returns `None` if either is unreadable: the replica reports and repairs that.
 fn stored_shard_count(disk: &dyn Disk, wal: &mut Wal) -> Option<u32> {
     let stored = snapshot::latest_metadata(disk).ok()?.newest;
-    let known = stored.and_then(|stored| Cluster::decode(&stored.state).ok());
+    let known = stored.and_then(|stored| ClusterState::decode(&stored.state).ok());
     let mut shards = known.map_or(0, |cluster| cluster.shards().shards.len());
     if shards > 0 {
         return u32::try_from(shards).ok();
@@ -113,7 +113,7 @@ fn stored_shard_count(disk: &dyn Disk, wal: &mut Wal) -> Option<u32> {
     let replicas = wal.shards().into_iter().filter(|(shard, _)| *shard == ShardId::METADATA);
     for (shard, replica) in replicas.collect::<Vec<_>>() {
         for entry in wal.load(shard, replica).ok()?.entries {
-            if let Ok(Command::PlaceShards { map }) = Command::decode(&entry.payload) {
+            if let Ok(ClusterCommand::PlaceShards { map }) = ClusterCommand::decode(&entry.payload) {
                 shards = map.shards.len();
             }
         }

@@ -2,12 +2,12 @@
 
 use std::io::{self, ErrorKind};
 
-use millpond::class::Class;
+use millpond::class::ErrorClass;
 use millpond::id::{ClusterId, NodeId};
 use millpond::storage::error::StorageError;
 use millpond::storage::snapshot::SnapshotError;
 
-use crate::host::disk::FolderError;
+use crate::host::disk::DataDirError;
 use crate::tls::TlsError;
 
 /// An error that prevents a node from starting.
@@ -15,43 +15,43 @@ use crate::tls::TlsError;
 pub enum BootError {
     /// The data directory cannot be used.
     #[error(transparent)]
-    Folder(#[from] FolderError),
+    DataDir(#[from] DataDirError),
     /// The WAL cannot be recovered.
     #[error(transparent)]
-    Log(#[from] StorageError),
+    Wal(#[from] StorageError),
     /// The node is a member of a cluster but has no WAL. If it started, it could vote twice in one term.
     #[error(
         "this data directory belongs to cluster {cluster}, but its log is gone: `wal` is missing or empty. If `wal` is on a \
          separate file system, mount that and start again. If the WAL is lost, give node {node} an empty data directory \
          and run `millpond node replace`"
     )]
-    LogGone { cluster: ClusterId, node: NodeId },
+    WalMissing { cluster: ClusterId, node: NodeId },
     /// The newest WAL file that the registry has recorded is missing.
     #[error(
         "part of the WAL is missing: `wal` is older than the rest of the data directory. It may have been restored from a \
          backup, or one of its files was deleted. If you still have the current WAL, put it back and start again. Otherwise give \
          node {node} an empty data directory and run `millpond node replace`"
     )]
-    LogOlder { node: NodeId },
+    WalOutdated { node: NodeId },
     /// The contents of a stale data directory cannot be quarantined.
     #[error(
         "this data directory is a stale copy, and its contents cannot be quarantined: {0}. Move them away and start again"
     )]
-    Aside(io::Error),
+    Quarantine(io::Error),
     /// The configured number of shards differs from the cluster's, so records would be routed to the wrong shards.
     #[error(
         "the cluster was formed with {formed} shards, and `shards` is {configured} in the cluster settings of this node. \
          The number cannot change: set `shards = {formed}` on every node"
     )]
-    Shards { formed: u32, configured: u32 },
+    ShardCount { formed: u32, configured: u32 },
     /// The registry cannot be read.
     #[error(transparent)]
     Registry(#[from] SnapshotError),
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// The admin key cannot be read or created.
-    #[error("{folder}/admin.key: {source}")]
-    AdminKey { folder: String, source: io::Error },
+    #[error("{dir}/admin.key: {source}")]
+    AdminKey { dir: String, source: io::Error },
     #[error("cannot listen on {address} for {what}: {source}{}", listen_advice(source))]
     Listen { address: String, what: &'static str, source: io::Error },
     #[error("cannot start threads: {0}")]
@@ -62,15 +62,15 @@ pub enum BootError {
 }
 
 impl BootError {
-    pub fn class(&self) -> Class {
+    pub fn class(&self) -> ErrorClass {
         match self {
-            Self::Folder(error) => error.class(),
-            Self::Log(error) => error.class(),
+            Self::DataDir(error) => error.class(),
+            Self::Wal(error) => error.class(),
             Self::Registry(error) => error.class(),
             Self::Tls(error) => error.class(),
-            Self::Listen { .. } | Self::Threads(_) | Self::AdminKey { .. } => Class::Retry,
-            Self::LogGone { .. } | Self::LogOlder { .. } | Self::Aside(_) | Self::Shards { .. } | Self::Actors(_) => {
-                Class::Fatal
+            Self::Listen { .. } | Self::Threads(_) | Self::AdminKey { .. } => ErrorClass::Retry,
+            Self::WalMissing { .. } | Self::WalOutdated { .. } | Self::Quarantine(_) | Self::ShardCount { .. } | Self::Actors(_) => {
+                ErrorClass::Fatal
             }
         }
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use millpond::cluster::Build;
 use millpond::config::Config;
-use millpond::id::{Boot, Level, NodeId};
+use millpond::id::{BootId, ClusterVersion, NodeId};
 use millpond::memory::MemoryPlan;
 use millpond::storage::disk::Disk;
 use millpond::storage::wal::{RecoveryReport, WalOptions};
@@ -18,46 +18,46 @@ use tokio::sync::Semaphore;
 
 pub use self::data_dir::DataDir;
 pub use self::error::BootError;
-use crate::board::Board;
+use crate::state::NodeState;
 use crate::clock::Clock;
 use crate::env::knobs::Knobs;
 use crate::env::{Env, PeerLink, Random};
-use crate::host::disk::FolderDisk;
-use crate::host::system::{MachineClock, MachineEnd, MachineRandom, MachineThreads, NoPeers};
+use crate::host::disk::DataDirDisk;
+use crate::host::system::{SystemClock, ProcessExit, SystemRandom, SystemThreads, NoPeers};
 use crate::links::Links;
-use crate::listeners::http::server::listener::Listening;
-use crate::listeners::http::server::threads::Threads;
-use crate::listeners::port::{self, Port};
-use crate::node::{Node, NodeResources, Running};
+use crate::listeners::http::server::listener::ListenerSockets;
+use crate::listeners::http::server::runtimes::ConnectionRuntimes;
+use crate::listeners::port::{self, BoundPort};
+use crate::node::{Node, NodeResources, NodeHandle};
 use crate::secrets;
-use crate::site::Site;
-use crate::site::folder::Folders;
-use crate::site::memory::Accounts;
-use crate::site::transfers::Transfers;
+use crate::context::NodeContext;
+use crate::context::group_dir::GroupDirs;
+use crate::context::memory::MemoryPools;
+use crate::context::transfers::Transfers;
 use crate::supervision::{ActorError, ROOT, TreeHandle, TreeIdentity};
 use crate::tls::Tls;
 use crate::transport::{Transport, TransportConfig};
 
 /// Starts the configured node. `build` is the version that it reports and the protocols that it supports.
-pub async fn boot(config: Config, build: Build) -> Result<Running, BootError> {
-    boot_at(config, build, Arc::new(MachineClock)).await
+pub async fn boot(config: Config, build: Build) -> Result<NodeHandle, BootError> {
+    boot_at(config, build, Arc::new(SystemClock)).await
 }
 
 /// Like [`boot`], but with the given clock instead of the system clock.
-pub async fn boot_at(config: Config, build: Build, clock: Arc<dyn Clock>) -> Result<Running, BootError> {
-    let random = Arc::new(MachineRandom);
+pub async fn boot_at(config: Config, build: Build, clock: Arc<dyn Clock>) -> Result<NodeHandle, BootError> {
+    let random = Arc::new(SystemRandom);
     let cluster = config.cluster.name.as_str();
     let tls = config.node.tls.as_ref().map(|settings| Tls::load(settings, cluster)).transpose()?;
     let listening = listen(&config, tls.clone())?;
-    let (folder, seeds) = (config.node.data.clone(), [random.draw(), random.draw(), random.draw()]);
+    let (folder, seeds) = (config.node.data.clone(), [random.next_u64(), random.next_u64(), random.next_u64()]);
     let (node, options, now) = (config.node.id, wal_options(&config), clock.now());
     let opened = tokio::task::spawn_blocking(move || {
-        let disk: Arc<dyn Disk> = Arc::new(FolderDisk::open(Path::new(&folder))?);
+        let disk: Arc<dyn Disk> = Arc::new(DataDirDisk::open(Path::new(&folder))?);
         let data_dir = DataDir::open(&disk, node, options, now, seeds)?;
-        let RecoveryReport { segments, records, cut, .. } = &data_dir.report;
-        let cut = cut.as_ref().map(|(file, offset)| format!("{file} at {offset}"));
+        let RecoveryReport { files, records, torn_tail, .. } = &data_dir.report;
+        let cut = torn_tail.as_ref().map(|(file, offset)| format!("{file} at {offset}"));
         tracing::info!(
-            folder, store = %data_dir.identity.identity.store, log_segments = segments, log_records = records, torn = cut,
+            folder, store = %data_dir.identity.identity.store, log_segments = files, log_records = records, torn = cut,
             "opened the data directory"
         );
         Ok::<_, BootError>((disk, data_dir))
@@ -66,8 +66,8 @@ pub async fn boot_at(config: Config, build: Build, clock: Arc<dyn Clock>) -> Res
     data_dir.check_shards(config.cluster.shards)?;
     let boot = data_dir.identity.boot;
     let admin_key = config.node.authentication.then(|| secrets::admin_key(Path::new(&config.node.data))).transpose();
-    let admin_key = admin_key.map_err(|source| BootError::AdminKey { folder: config.node.data.clone(), source })?;
-    let handles = Handles { build, ..Handles::new(&config, boot, Arc::clone(&clock)) };
+    let admin_key = admin_key.map_err(|source| BootError::AdminKey { dir: config.node.data.clone(), source })?;
+    let handles = BootHandles { build, ..BootHandles::new(&config, boot, Arc::clone(&clock)) };
     let transport = config.node.peer.map(|listen| {
         let transport = TransportConfig {
             node,
@@ -81,10 +81,10 @@ pub async fn boot_at(config: Config, build: Build, clock: Arc<dyn Clock>) -> Res
         Transport::new(transport, &handles.tree, &handles.links)
     });
     let peers: Arc<dyn PeerLink> = transport.as_ref().map_or_else(|| Arc::new(NoPeers) as _, Transport::peers);
-    let blocking = Arc::new(MachineThreads::start().map_err(BootError::Threads)?);
-    let (halt, knobs) = (Arc::new(MachineEnd), Knobs::default());
+    let blocking = Arc::new(SystemThreads::start().map_err(BootError::Threads)?);
+    let (halt, knobs) = (Arc::new(ProcessExit), Knobs::default());
     let env = Env { node, boot, clock, random, disk, peers, blocking, halt, knobs };
-    let listening = Some(Listening { admin_key, ..listening });
+    let listening = Some(ListenerSockets { admin_key, ..listening });
     start(config, env, handles, data_dir, transport, listening)
         .await
         .map_err(|error| BootError::Actors(error.to_string()))
@@ -92,25 +92,25 @@ pub async fn boot_at(config: Config, build: Build, clock: Arc<dyn Clock>) -> Res
 
 /// The handles that are needed before a node starts, because its transport uses them.
 #[derive(Clone, Debug)]
-pub struct Handles {
+pub struct BootHandles {
     pub tree: TreeHandle,
-    pub board: Board,
+    pub state: NodeState,
     pub links: Links,
     pub build: Build,
 }
 
-impl Handles {
-    pub fn new(config: &Config, boot: Boot, clock: Arc<dyn Clock>) -> Self {
+impl BootHandles {
+    pub fn new(config: &Config, boot: BootId, clock: Arc<dyn Clock>) -> Self {
         let node = config.node.id;
         let identity = TreeIdentity { node, name: config.node.name.as_str().to_owned(), boot };
         let now = clock.now();
         let tree = TreeHandle::new(identity, clock, config.node.fault_injection);
-        let board = Board::new(node, config.cluster.shards, &tree);
+        let node_state = NodeState::new(node, config.cluster.shards, &tree);
         if config.node.authentication {
-            board.freshness().require();
+            node_state.freshness().require();
         }
         let links = Links::new(node, &tree, &peers_of(config), now);
-        Self { tree, board, links, build: Build::default() }
+        Self { tree, state: node_state, links, build: Build::default() }
     }
 }
 
@@ -119,15 +119,15 @@ fn peers_of(config: &Config) -> Vec<(NodeId, String)> {
     others.map(|member| (member.id, member.peer.as_str().to_owned())).collect()
 }
 
-/// Starts a node's services. Without `listening`, requests are passed to [`Running::http`] directly.
+/// Starts a node's services. Without `listening`, requests are passed to [`NodeHandle::http`] directly.
 pub async fn start(
     config: Config,
     env: Env,
-    handles: Handles,
+    handles: BootHandles,
     data_dir: DataDir,
     transport: Option<Transport>,
-    listening: Option<Listening>,
-) -> Result<Running, ActorError> {
+    listening: Option<ListenerSockets>,
+) -> Result<NodeHandle, ActorError> {
     assemble(config, env, handles, data_dir, transport, listening).start().await
 }
 
@@ -135,42 +135,42 @@ pub async fn start(
 pub(crate) fn assemble(
     config: Config,
     env: Env,
-    handles: Handles,
+    handles: BootHandles,
     data_dir: DataDir,
     transport: Option<Transport>,
-    listening: Option<Listening>,
+    listening: Option<ListenerSockets>,
 ) -> Node {
-    let Handles { tree, board, links, build } = handles;
-    let DataDir { wal, registry, identity, ages, .. } = data_dir;
-    board.peers().set_supported_version(config.node.id, Level(build.protocol.newest));
-    let plan = env.knobs.memory.unwrap_or_else(|| MemoryPlan::of(config.node.memory_bytes.0));
+    let BootHandles { tree, state: node_state, links, build } = handles;
+    let DataDir { wal, registry, identity, generations, .. } = data_dir;
+    node_state.peers().set_supported_version(config.node.id, ClusterVersion(build.protocol.newest));
+    let plan = env.knobs.memory.unwrap_or_else(|| MemoryPlan::new(config.node.memory_bytes.0));
     let transfers = Transfers::new(env.boot);
-    let site = Site {
+    let context = NodeContext {
         config: Arc::new(config),
         build: Arc::new(build),
-        store: identity.identity.store,
-        folders: Folders::default(),
-        env: Env { disk: transfers.guard(Arc::clone(&env.disk)), ..env },
-        log: tree.seat("log-writer", Some(ROOT)),
+        data_dir_id: identity.identity.store,
+        group_dirs: GroupDirs::default(),
+        env: Env { disk: transfers.protect_leased_files(Arc::clone(&env.disk)), ..env },
+        log_writer: tree.register("log-writer", Some(ROOT)),
         tree,
-        board,
+        state: node_state,
         links,
-        memory: Accounts::new(plan),
+        memory: MemoryPools::new(plan),
         metrics: Arc::default(),
         transfers,
-        merging: Arc::new(Semaphore::new(1)),
+        compaction_permit: Arc::new(Semaphore::new(1)),
     };
-    Node::new(&site, NodeResources { wal, registry, identity: identity.identity, ages, transport, listening })
+    Node::new(&context, NodeResources { wal, registry, identity: identity.identity, generations, transport, listening })
 }
 
 /// Binds the sockets for clients.
-fn listen(config: &Config, tls: Option<Tls>) -> Result<Listening, BootError> {
+fn listen(config: &Config, tls: Option<Tls>) -> Result<ListenerSockets, BootError> {
     let address = config.node.http;
     let failed = |source| BootError::Listen { address: address.to_string(), what: "HTTP", source };
     let socket = port::listen(address).map_err(failed)?;
     let ports = config.node.listeners.iter().map(|listener| {
         let (address, what) = (listener.address.to_string(), listener.protocol.name());
-        Port::bind(listener).map_err(|source| BootError::Listen { address, what, source })
+        BoundPort::bind(listener).map_err(|source| BootError::Listen { address, what, source })
     });
     let ports = ports.collect::<Result<_, _>>()?;
     if let Some(peer) = config.node.peer {
@@ -178,10 +178,10 @@ fn listen(config: &Config, tls: Option<Tls>) -> Result<Listening, BootError> {
         let failed = |source| BootError::Listen { address: peer.to_string(), what: "other nodes", source };
         drop(std::net::TcpListener::bind(peer).map_err(failed)?);
     }
-    Ok(Listening { socket, ports, threads: Threads::start().map_err(BootError::Threads)?, tls, admin_key: None })
+    Ok(ListenerSockets { socket, ports, threads: ConnectionRuntimes::start().map_err(BootError::Threads)?, tls, admin_key: None })
 }
 
 fn wal_options(config: &Config) -> WalOptions {
     let limits = &config.node.limits;
-    WalOptions { segment_bytes: limits.wal_segment_bytes.0, bytes_max: limits.wal_bytes_max.0, ..WalOptions::default() }
+    WalOptions { file_bytes: limits.wal_segment_bytes.0, bytes_max: limits.wal_bytes_max.0, ..WalOptions::default() }
 }

@@ -9,7 +9,7 @@ use millpond_allocator as _;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use commands::{
-    backup, bench, certs, completions, config_check, crash, demo, fmt, help, in_words, is_closed_pipe, labels, node,
+    backup, bench, certs, completions, config_check, crash, demo, fmt, help, format_error_chain, is_closed_pipe, labels, node,
     query, rebalance, replication, restore, send, series, serve, shard, status, tail, tenant, token, tree, upgrade,
 };
 
@@ -59,7 +59,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let matches = help::laid_out(CommandLine::command()).get_matches();
+    let matches = help::reflow_for_terminal(CommandLine::command()).get_matches();
     let command = CommandLine::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command;
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -76,7 +76,7 @@ fn main() -> ExitCode {
         if is_closed_pipe(&error) {
             return ExitCode::SUCCESS;
         }
-        eprintln!("error: {}", in_words(&error));
+        eprintln!("error: {}", format_error_chain(&error));
         ExitCode::FAILURE
     })
 }

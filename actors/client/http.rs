@@ -36,7 +36,7 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from
 
 /// A request that got no complete response. The node may have processed it anyway.
 #[derive(Debug, Error)]
-pub enum LoadError {
+pub enum ClientError {
     /// The URL or a header is invalid.
     #[error("{url}: invalid request: {source}")]
     Request { url: String, source: hyper::http::Error },
@@ -47,18 +47,18 @@ pub enum LoadError {
     #[error("{url}: incomplete response: {source}")]
     Body { url: String, source: hyper::Error },
     #[error("{url}: no response within {after:?}")]
-    Deadline { url: String, after: Duration },
+    Timeout { url: String, after: Duration },
 }
 
 /// A response with its complete body.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct HttpResponse {
     pub status: StatusCode,
     pub headers: HeaderMap,
     pub body: Bytes,
 }
 
-impl Answer {
+impl HttpResponse {
     /// Returns the trimmed body as text, replacing invalid UTF-8.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).trim().to_owned()
@@ -76,11 +76,11 @@ pub struct Client {
 impl Client {
     /// Creates a client without credentials. `deadline` is the timeout for each complete response.
     pub fn new(deadline: Duration) -> Self {
-        Self::with(deadline, Credentials::default())
+        Self::with_credentials(deadline, Credentials::default())
     }
 
     /// Like [`Client::new`], but with credentials.
-    pub fn with(deadline: Duration, credentials: Credentials) -> Self {
+    pub fn with_credentials(deadline: Duration, credentials: Credentials) -> Self {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
         connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
@@ -89,7 +89,7 @@ impl Client {
         Self { pool: Pool::builder(TokioExecutor::new()).build(connector), credentials, deadline }
     }
 
-    pub async fn post_json(&self, url: &str, body: &Value) -> Result<Answer, LoadError> {
+    pub async fn post_json(&self, url: &str, body: &Value) -> Result<HttpResponse, ClientError> {
         self.request(Method::POST, url, &[("content-type", "application/json")], body.to_string().into()).await
     }
 
@@ -100,7 +100,7 @@ impl Client {
         url: &str,
         headers: &[(&str, &str)],
         body: Bytes,
-    ) -> Result<Answer, LoadError> {
+    ) -> Result<HttpResponse, ClientError> {
         let mut request = Request::builder().method(method).uri(url);
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -109,47 +109,47 @@ impl Client {
             request = request.header(name, value);
         }
         let request =
-            request.body(Full::new(body)).map_err(|source| LoadError::Request { url: url.to_owned(), source })?;
-        timeout(self.deadline, self.answer(url, request))
+            request.body(Full::new(body)).map_err(|source| ClientError::Request { url: url.to_owned(), source })?;
+        timeout(self.deadline, self.send(url, request))
             .await
-            .unwrap_or_else(|_| Err(LoadError::Deadline { url: url.to_owned(), after: self.deadline }))
+            .unwrap_or_else(|_| Err(ClientError::Timeout { url: url.to_owned(), after: self.deadline }))
     }
 
-    async fn answer(&self, url: &str, request: Request<Full<Bytes>>) -> Result<Answer, LoadError> {
+    async fn send(&self, url: &str, request: Request<Full<Bytes>>) -> Result<HttpResponse, ClientError> {
         let answer =
-            self.pool.request(request).await.map_err(|source| LoadError::Connection { url: url.to_owned(), source })?;
-        let (head, body) = answer.into_parts();
-        let body = body.collect().await.map_err(|source| LoadError::Body { url: url.to_owned(), source })?;
-        Ok(Answer { status: head.status, headers: head.headers, body: body.to_bytes() })
+            self.pool.request(request).await.map_err(|source| ClientError::Connection { url: url.to_owned(), source })?;
+        let (header, body) = answer.into_parts();
+        let body = body.collect().await.map_err(|source| ClientError::Body { url: url.to_owned(), source })?;
+        Ok(HttpResponse { status: header.status, headers: header.headers, body: body.to_bytes() })
     }
 
-    pub async fn get(&self, url: &str) -> Result<Answer, LoadError> {
+    pub async fn get(&self, url: &str) -> Result<HttpResponse, ClientError> {
         self.request(Method::GET, url, &[], Bytes::new()).await
     }
 
     /// Sends a push body to a node, without retries.
-    pub async fn push(&self, node: &str, body: Bytes) -> Outcome {
+    pub async fn push(&self, node: &str, body: Bytes) -> PushOutcome {
         self.push_with(node, &[], body).await
     }
 
-    async fn push_with(&self, node: &str, more: &[(&str, &str)], body: Bytes) -> Outcome {
+    async fn push_with(&self, node: &str, more: &[(&str, &str)], body: Bytes) -> PushOutcome {
         let url = format!("{node}/loki/api/v1/push");
         let kind = (CONTENT_TYPE.as_str(), "application/x-protobuf");
         let headers: Vec<(&str, &str)> = std::iter::once(kind).chain(more.iter().copied()).collect();
-        Outcome::of(self.request(Method::POST, &url, &headers, body).await)
+        PushOutcome::classify(self.request(Method::POST, &url, &headers, body).await)
     }
 }
 
 /// The result of one attempt to store records.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum PushOutcome {
     /// Stored on a majority.
     Stored {
         /// The shards that were written, if the node reported them.
         shards: Vec<u32>,
     },
     /// The records may or may not be stored. The same request must be sent again in full.
-    Again {
+    Retry {
         reason: String,
         /// The node's `Retry-After`.
         after: Option<Duration>,
@@ -158,15 +158,15 @@ pub enum Outcome {
     Refused { status: StatusCode, text: String },
 }
 
-impl Outcome {
+impl PushOutcome {
     /// Classifies a response or a transport error.
-    pub fn of(answer: Result<Answer, LoadError>) -> Self {
+    pub fn classify(answer: Result<HttpResponse, ClientError>) -> Self {
         let answer = match answer {
             Ok(answer) => answer,
-            Err(LoadError::Request { url, source }) => {
+            Err(ClientError::Request { url, source }) => {
                 return Self::Refused { status: StatusCode::BAD_REQUEST, text: format!("{url}: {source}") };
             }
-            Err(error) => return Self::Again { reason: error.to_string(), after: None },
+            Err(error) => return Self::Retry { reason: error.to_string(), after: None },
         };
         let again = [StatusCode::TOO_MANY_REQUESTS, StatusCode::INTERNAL_SERVER_ERROR, StatusCode::BAD_GATEWAY];
         let maybe = [StatusCode::SERVICE_UNAVAILABLE, StatusCode::GATEWAY_TIMEOUT, StatusCode::REQUEST_TIMEOUT];
@@ -176,7 +176,7 @@ impl Outcome {
         } else if again.contains(&answer.status) || maybe.contains(&answer.status) {
             let after = answer.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
             let reason = format!("{}: {}", answer.status, answer.text());
-            Self::Again { reason, after: after.map(Duration::from_secs) }
+            Self::Retry { reason, after: after.map(Duration::from_secs) }
         } else {
             Self::Refused { status: answer.status, text: answer.text() }
         }
@@ -203,7 +203,7 @@ pub enum PushError {
 
 /// A push that is stored on a majority.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Acknowledged {
+pub struct PushAck {
     /// The shards that were written, if the node reported them.
     pub shards: Vec<u32>,
     pub attempts: u32,
@@ -216,27 +216,27 @@ pub struct Acknowledged {
 pub struct Pusher {
     client: Client,
     nodes: Vec<String>,
-    at: usize,
+    current_node: usize,
     /// The time for which one body is retried.
-    pub patience: Duration,
+    pub retry_timeout: Duration,
     /// Whether nodes are asked to replace unusable timestamps instead of refusing their records.
     pub is_lenient: bool,
 }
 
 impl Pusher {
     /// Creates a pusher that starts with node `at`, modulo the number of nodes. Panics if `nodes` is empty.
-    pub fn new(client: Client, nodes: Vec<String>, at: usize, patience: Duration) -> Self {
+    pub fn new(client: Client, nodes: Vec<String>, at: usize, retry_timeout: Duration) -> Self {
         assert!(!nodes.is_empty(), "a pusher needs a node");
-        Self { client, at: at % nodes.len(), nodes, patience, is_lenient: false }
+        Self { client, current_node: at % nodes.len(), nodes, retry_timeout, is_lenient: false }
     }
 
-    /// Sends the same bytes until a node acknowledges or rejects them, or until `patience` has elapsed.
-    pub async fn push(&mut self, body: &Bytes) -> Result<Acknowledged, PushError> {
-        self.push_as(None, body).await
+    /// Sends the same bytes until a node acknowledges or rejects them, or until `retry_timeout` has elapsed.
+    pub async fn push(&mut self, body: &Bytes) -> Result<PushAck, PushError> {
+        self.push_with_key(None, body).await
     }
 
     /// Like [`Pusher::push`], but with an idempotency key. Identical bytes are stored again if their key differs.
-    pub async fn push_as(&mut self, key: Option<&str>, body: &Bytes) -> Result<Acknowledged, PushError> {
+    pub async fn push_with_key(&mut self, key: Option<&str>, body: &Bytes) -> Result<PushAck, PushError> {
         let began = Instant::now();
         let mut attempts = 0;
         let mut backoff = BACKOFF.0;
@@ -245,15 +245,15 @@ impl Pusher {
         loop {
             let attempt_began = Instant::now();
             attempts += 1;
-            match self.client.push_with(&self.nodes[self.at], &headers, body.clone()).await {
-                Outcome::Stored { shards } => return Ok(Acknowledged { shards, attempts, attempt_began }),
-                Outcome::Refused { status, text } => return Err(PushError::Refused { status, text }),
-                Outcome::Again { reason, after } => {
-                    if began.elapsed() >= self.patience {
+            match self.client.push_with(&self.nodes[self.current_node], &headers, body.clone()).await {
+                PushOutcome::Stored { shards } => return Ok(PushAck { shards, attempts, attempt_began }),
+                PushOutcome::Refused { status, text } => return Err(PushError::Refused { status, text }),
+                PushOutcome::Retry { reason, after } => {
+                    if began.elapsed() >= self.retry_timeout {
                         let nodes = self.nodes.clone();
                         return Err(PushError::Unconfirmed { nodes, after: began.elapsed(), last: reason });
                     }
-                    self.at = (self.at + 1) % self.nodes.len();
+                    self.current_node = (self.current_node + 1) % self.nodes.len();
                     sleep(after.map_or(backoff, |after| after.min(BACKOFF.1))).await;
                     backoff = (backoff * 2).min(BACKOFF.1);
                 }
@@ -406,12 +406,12 @@ mod tests {
         let answer = |status: u16, name: &'static str, value: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(name, value.parse().unwrap());
-            Ok(Answer { status: StatusCode::from_u16(status).unwrap(), headers, body: Bytes::from_static(b"why\n") })
+            Ok(HttpResponse { status: StatusCode::from_u16(status).unwrap(), headers, body: Bytes::from_static(b"why\n") })
         };
-        assert_eq!(Outcome::of(answer(204, SHARDS_HEADER, "3, 7")), Outcome::Stored { shards: vec![3, 7] });
-        let Outcome::Again { after, .. } = Outcome::of(answer(503, "retry-after", "2")) else { panic!("retried") };
+        assert_eq!(PushOutcome::classify(answer(204, SHARDS_HEADER, "3, 7")), PushOutcome::Stored { shards: vec![3, 7] });
+        let PushOutcome::Retry { after, .. } = PushOutcome::classify(answer(503, "retry-after", "2")) else { panic!("retried") };
         assert_eq!(after, Some(Duration::from_secs(2)));
-        let refused = Outcome::Refused { status: StatusCode::BAD_REQUEST, text: "why".into() };
-        assert_eq!(Outcome::of(answer(400, "retry-after", "2")), refused);
+        let refused = PushOutcome::Refused { status: StatusCode::BAD_REQUEST, text: "why".into() };
+        assert_eq!(PushOutcome::classify(answer(400, "retry-after", "2")), refused);
     }
 }

@@ -11,12 +11,12 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use millpond_base::limits::{LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX};
 use millpond_base::record::Text;
-use millpond_base::time::{Moment, Zone};
-use millpond_decode::normalize::{Normalizer, RawRecord, Repair, Source, fit};
-use millpond_decode::reader::{Entry, FileOptions, Manner, Reader, sniff};
+use millpond_base::time::{TimeContext, Zone};
+use millpond_decode::normalize::{Normalizer, RawRecord, Repair, SourceOptions, fit};
+use millpond_decode::reader::{ReadRecord, FileOptions, InputFormat, LogReader, sniff};
 
 /// The size of the read buffer.
-pub const PIECE_BYTES: usize = 1 << 16;
+pub const READ_BUFFER_BYTES: usize = 1 << 16;
 
 /// One line to send.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,23 +46,23 @@ pub enum Format {
 
 impl Format {
     /// Returns the record format that the reader expects.
-    pub fn manner(self) -> Manner {
+    pub fn record_format(self) -> InputFormat {
         match self {
-            Self::Auto | Self::Csv => Manner::Any,
-            Self::Plain => Manner::Text,
-            Self::Ndjson => Manner::Json,
+            Self::Auto | Self::Csv => InputFormat::Auto,
+            Self::Plain => InputFormat::Text,
+            Self::Ndjson => InputFormat::Json,
         }
     }
 }
 
 /// Pairs `now`, in nanoseconds since the Unix epoch, with the system's time zone, or with UTC if it has none.
-pub fn local_moment(now: i64) -> Moment {
-    Moment { now, zone: TimeZone::try_system().map_or(Zone::UTC, Zone::from) }
+pub fn local_time_context(now: i64) -> TimeContext {
+    TimeContext { now, zone: TimeZone::try_system().map_or(Zone::UTC, Zone::from) }
 }
 
 /// Returns a reader with the defaults of `millpond send`.
-pub fn default_reader(now: i64) -> Reader {
-    Reader::of_file(Manner::Any, local_moment(now), FileOptions::default())
+pub fn default_reader(now: i64) -> LogReader {
+    LogReader::of_file(InputFormat::Auto, local_time_context(now), FileOptions::default())
 }
 
 impl Line {
@@ -70,7 +70,7 @@ impl Line {
     ///
     /// `given` are the labels that the caller adds. A label of the record becomes metadata if it conflicts with one of these, or exceeds
     /// the label limits.
-    pub fn of(record: RawRecord, given: &[(String, String)]) -> (Self, bool) {
+    pub fn from_record(record: RawRecord, given: &[(String, String)]) -> (Self, bool) {
         let level = record.level_field();
         let RawRecord { time, mut text, mut labels, fields: mut metadata, service, .. } = record;
         labels.extend(service.map(|service| (Text::from_static("service_name"), service)));
@@ -80,13 +80,13 @@ impl Line {
         if names.len() < LABELS_MAX && labels.iter().any(|(name, _)| name.as_bytes() == b"level") {
             names.insert(b"level");
         }
-        let mut room = LABELS_MAX.saturating_sub(names.len());
+        let mut free_labels = LABELS_MAX.saturating_sub(names.len());
         labels.retain(|label @ (name, value)| {
             let winner = given.iter().find(|(given, _)| given.as_bytes() == name.as_bytes());
             let is_valid = (1..=LABEL_NAME_BYTES_MAX).contains(&name.len()) && value.len() <= LABEL_VALUE_BYTES_MAX;
-            let takes_room = !names.contains(name.as_bytes()) && !value.is_empty();
-            let stays = winner.is_none() && is_valid && (!takes_room || room > 0);
-            room -= usize::from(takes_room && stays);
+            let needs_free_label = !names.contains(name.as_bytes()) && !value.is_empty();
+            let stays = winner.is_none() && is_valid && (!needs_free_label || free_labels > 0);
+            free_labels -= usize::from(needs_free_label && stays);
             if !stays && winner.is_none_or(|(_, winner)| winner.as_bytes() != value.as_bytes()) {
                 metadata.push(label.clone());
             }
@@ -102,11 +102,11 @@ impl Line {
     }
 }
 
-impl From<Entry> for Line {
+impl From<ReadRecord> for Line {
     /// Normalizes the record without any information about its file. Used for sample data.
-    fn from(Entry { mut record, .. }: Entry) -> Self {
-        Normalizer::new(Moment::utc(i64::MAX), Source { is_file: true, ..Source::default() }).normalize(&mut record);
-        Self::of(record, &[]).0
+    fn from(ReadRecord { mut record, .. }: ReadRecord) -> Self {
+        Normalizer::new(TimeContext::utc(i64::MAX), SourceOptions { is_file: true, ..SourceOptions::default() }).normalize(&mut record);
+        Self::from_record(record, &[]).0
     }
 }
 
@@ -114,11 +114,11 @@ impl From<Entry> for Line {
 pub fn open(path: &Path) -> io::Result<Box<dyn BufRead + Send>> {
     let file = File::open(path)?;
     let is_regular = file.metadata()?.is_file();
-    let mut text = inflated(file)?;
+    let mut text = decompressed(file)?;
     // Spreadsheets can still export classic Mac OS line endings. In a pipe, carriage returns are more likely a progress bar.
     let start = text.fill_buf()?;
     if is_regular && start.trim_ascii_end().contains(&b'\r') && !start.contains(&b'\n') && !start.contains(&0) {
-        return Ok(Box::new(BufReader::with_capacity(PIECE_BYTES, CarriageReturns(text))));
+        return Ok(Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, CarriageReturns(text))));
     }
     Ok(text)
 }
@@ -135,17 +135,17 @@ impl<R: Read> Read for CarriageReturns<R> {
 }
 
 /// Decompresses an input if it starts with a known magic number. Fails if the content is not text.
-pub fn inflated(from: impl Read + Send + 'static) -> io::Result<Box<dyn BufRead + Send>> {
-    let mut from = BufReader::with_capacity(PIECE_BYTES, from);
+pub fn decompressed(from: impl Read + Send + 'static) -> io::Result<Box<dyn BufRead + Send>> {
+    let mut from = BufReader::with_capacity(READ_BUFFER_BYTES, from);
     let start = from.fill_buf()?;
     let mut text: Box<dyn BufRead + Send> = if start.starts_with(b"\x1f\x8b") {
-        Box::new(BufReader::with_capacity(PIECE_BYTES, flate2::bufread::MultiGzDecoder::new(from)))
+        Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, flate2::bufread::MultiGzDecoder::new(from)))
     } else if start.starts_with(b"\x28\xb5\x2f\xfd") {
-        Box::new(BufReader::with_capacity(PIECE_BYTES, zstd::stream::read::Decoder::with_buffer(from)?))
+        Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, zstd::stream::read::Decoder::with_buffer(from)?))
     } else if start.starts_with(b"\xfd7zXZ\0") {
-        Box::new(BufReader::with_capacity(PIECE_BYTES, lzma_rust2::XzReader::new(from, true)))
+        Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, lzma_rust2::XzReader::new(from, true)))
     } else if start.starts_with(b"BZh") {
-        Box::new(BufReader::with_capacity(PIECE_BYTES, bzip2::bufread::MultiBzDecoder::new(from)))
+        Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, bzip2::bufread::MultiBzDecoder::new(from)))
     } else {
         Box::new(from)
     };
@@ -154,13 +154,13 @@ pub fn inflated(from: impl Read + Send + 'static) -> io::Result<Box<dyn BufRead 
 }
 
 /// Returns the available bytes, blocking until there are some. Returns an empty buffer at the end of the input.
-pub fn piece(from: &mut dyn BufRead) -> io::Result<Bytes> {
+pub fn read_chunk(from: &mut dyn BufRead) -> io::Result<Bytes> {
     loop {
         match from.fill_buf() {
-            Ok(piece) => {
-                let piece = Bytes::copy_from_slice(piece);
-                from.consume(piece.len());
-                return Ok(piece);
+            Ok(read_chunk) => {
+                let read_chunk = Bytes::copy_from_slice(read_chunk);
+                from.consume(read_chunk.len());
+                return Ok(read_chunk);
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
@@ -173,12 +173,12 @@ pub fn read_all(path: &Path, bytes_max: usize) -> io::Result<Vec<Line>> {
     let (mut from, mut reader) = (open(path)?, default_reader(Timestamp::now().as_second() * 1_000_000_000));
     let (mut lines, mut bytes) = (Vec::new(), 0);
     while bytes < bytes_max {
-        let piece = piece(&mut *from)?;
-        let is_end = piece.is_empty();
+        let read_chunk = read_chunk(&mut *from)?;
+        let is_end = read_chunk.is_empty();
         if is_end {
             reader.end()
         } else {
-            reader.feed(piece)
+            reader.feed(read_chunk)
         }
         for line in std::iter::from_fn(|| reader.next_entry()).flatten().map(Line::from) {
             if bytes < bytes_max {
@@ -195,11 +195,11 @@ pub fn read_all(path: &Path, bytes_max: usize) -> io::Result<Vec<Line>> {
 
 /// A deterministic generator of realistic service log lines.
 #[derive(Clone, Debug)]
-pub struct Generator {
+pub struct LineGenerator {
     state: u64,
 }
 
-impl Generator {
+impl LineGenerator {
     pub fn new(seed: u64) -> Self {
         Self { state: seed }
     }
@@ -209,7 +209,7 @@ impl Generator {
     }
 
     /// Returns the next random number (splitmix64).
-    pub fn draw(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.state;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -218,7 +218,7 @@ impl Generator {
     }
 
     fn below(&mut self, bound: u64) -> u64 {
-        self.draw() % bound
+        self.next_u64() % bound
     }
 
     fn line(&mut self) -> Line {
@@ -240,7 +240,7 @@ impl Generator {
     }
 
     fn access(&mut self) -> String {
-        let address = self.draw().to_le_bytes();
+        let address = self.next_u64().to_le_bytes();
         let path = ["/", "/cart", "/api/v2/items", "/static/app.js", "/search?q=lamp"][self.below(5) as usize];
         let status = [200, 200, 200, 200, 304, 404, 500][self.below(7) as usize];
         let (bytes, ms) = (self.below(90_000), self.below(900));
@@ -251,7 +251,7 @@ impl Generator {
     }
 
     fn order(&mut self) -> String {
-        let (trace, order, cents) = (self.draw(), self.below(1 << 32), self.below(50_000));
+        let (trace, order, cents) = (self.next_u64(), self.below(1 << 32), self.below(50_000));
         let items = 1 + self.below(9);
         format!(
             r#"{{"msg":"order placed","trace_id":"{trace:016x}","order":{order},"items":{items},"cents":{cents},"currency":"EUR"}}"#
@@ -259,7 +259,7 @@ impl Generator {
     }
 
     fn failed_payment(&mut self) -> String {
-        let (trace, attempt, ms) = (self.draw(), 1 + self.below(5), self.below(30_000));
+        let (trace, attempt, ms) = (self.next_u64(), 1 + self.below(5), self.below(30_000));
         format!(
             "payment provider answered 502 after {ms} ms, attempt {attempt} of 5, trace_id={trace:016x} caller=payments/client.go:118"
         )
@@ -274,7 +274,7 @@ impl Generator {
     }
 
     fn login(&mut self) -> String {
-        let (user, port, session) = (self.below(20_000), 1024 + self.below(60_000), self.draw());
+        let (user, port, session) = (self.below(20_000), 1024 + self.below(60_000), self.next_u64());
         format!(
             "Accepted publickey for user{user} from 10.{}.{}.{} port {port} ssh2: session {session:016x}",
             self.below(256),
@@ -292,7 +292,7 @@ impl Generator {
     }
 
     fn block_received(&mut self) -> String {
-        let (block, bytes) = (self.draw() >> 1, self.below(67_108_864));
+        let (block, bytes) = (self.next_u64() >> 1, self.below(67_108_864));
         format!(
             "Received block blk_{block} of size {bytes} from /10.250.{}.{}:50010 mirrored to 2 replicas",
             self.below(256),
@@ -335,7 +335,7 @@ mod tests {
 
     #[test]
     fn compressed_files_read_as_the_plain_ones() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let text = "first\nsecond\n";
         let mut gz = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         let mut bz = bzip2::write::BzEncoder::new(Vec::new(), bzip2::Compression::fast());
@@ -344,18 +344,18 @@ mod tests {
         let zst = zstd::encode_all(text.as_bytes(), 1).unwrap();
         // The file names do not match the formats.
         for (name, bytes) in [("a", gz.finish().unwrap()), ("b.gz", zst), ("c.log", bz.finish().unwrap())] {
-            let path = folder.path().join(name);
+            let path = dir.path().join(name);
             std::fs::write(&path, bytes).unwrap();
             assert_eq!(read_all(&path, usize::MAX).unwrap(), read(text));
         }
-        let path = folder.path().join("image.log");
+        let path = dir.path().join("image.log");
         std::fs::write(&path, b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR").unwrap();
         assert!(read_all(&path, usize::MAX).unwrap_err().to_string().contains("image"));
     }
 
     #[test]
     fn the_same_seed_generates_the_same_lines() {
-        assert_eq!(Generator::new(7).lines(100), Generator::new(7).lines(100));
-        assert_ne!(Generator::new(7).lines(100), Generator::new(8).lines(100));
+        assert_eq!(LineGenerator::new(7).lines(100), LineGenerator::new(7).lines(100));
+        assert_ne!(LineGenerator::new(7).lines(100), LineGenerator::new(8).lines(100));
     }
 }

@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use millpond::memory::MemoryPlan;
-use millpond::{consensus, limits, merging};
+use millpond::{consensus, limits, compaction};
 
-use crate::supervision::Restart;
+use crate::supervision::RestartPolicy;
 
 /// A node's tuning parameters. All nodes of a cluster use the same values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,13 +25,13 @@ pub struct Knobs {
     /// The maximum unacknowledged bulk bytes on one link.
     pub link_credit_bytes: usize,
     /// The idle time after which a head is sealed, and the minimum raw size of such a head.
-    pub head_rest: (Duration, u64),
+    pub head_idle: (Duration, u64),
     /// The segment sizes for compaction.
-    pub merging: merging::Sizes,
+    pub compaction: compaction::CompactionThresholds,
     /// The memory limit for each use. If `None`, the limits are derived from the configured total.
     pub memory: Option<MemoryPlan>,
     /// The restart policy of actors whose failure must not affect their siblings.
-    pub isolated: Restart,
+    pub isolated: RestartPolicy,
 }
 
 impl Default for Knobs {
@@ -43,10 +43,10 @@ impl Default for Knobs {
             entries_in_flight_max: limits::ENTRIES_IN_FLIGHT_PER_SHARD_MAX,
             group_bytes_max: limits::WAL_GROUP_BYTES_MAX,
             link_credit_bytes: limits::LINK_CREDIT_BYTES,
-            head_rest: (limits::HEAD_REST, limits::HEAD_REST_BYTES),
-            merging: merging::Sizes::default(),
+            head_idle: (limits::HEAD_IDLE, limits::HEAD_IDLE_BYTES_MIN),
+            compaction: compaction::CompactionThresholds::default(),
             memory: None,
-            isolated: Restart::ISOLATED,
+            isolated: RestartPolicy::ISOLATED,
         }
     }
 }

@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::id::{Boot, NodeId};
+use millpond::id::{BootId, NodeId};
 use millpond::storage::disk::Disk;
 
 use crate::clock::Clock;
@@ -19,14 +19,14 @@ use crate::env::knobs::Knobs;
 /// A source of randomness for ids, jitter and election timeouts.
 pub trait Random: Send + Sync + fmt::Debug {
     /// Returns 64 random bits.
-    fn draw(&self) -> u64;
+    fn next_u64(&self) -> u64;
 }
 
 /// The thread pool on which blocking work runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lane {
+pub enum Pool {
     /// The node's single WAL thread. Runs WAL writes and syncs in submission order.
-    Log,
+    Wal,
     /// Ingest requests and all other work that a client waits for, except queries.
     Work,
     /// Query work. The query scheduler has already granted a time slice, so it starts immediately.
@@ -34,7 +34,7 @@ pub enum Lane {
     /// Sealing heads into segments. This is slow, and memory is not freed until it finishes.
     Seal,
     /// Segment compaction, one at a time. Nothing waits for it, and it must not delay sealing.
-    Merge,
+    Compaction,
     /// Snapshots, after which a head frees its sealed records. Separate so that they never queue behind later seals.
     Snapshot,
     /// All other work on the files of Raft groups: restoring, transferring, scrubbing and deleting.
@@ -44,7 +44,7 @@ pub enum Lane {
 /// Runs blocking work off the async threads. Each job sends its own result as a message.
 pub trait Blocking: Send + Sync + fmt::Debug {
     /// Submits the work and returns immediately.
-    fn run(&self, lane: Lane, work: Box<dyn FnOnce() + Send>);
+    fn run(&self, pool: Pool, work: Box<dyn FnOnce() + Send>);
     /// Returns the number of jobs that a pool runs concurrently, at least one.
     fn workers(&self) -> usize;
 }
@@ -70,22 +70,22 @@ pub struct Frame {
 /// Exits the process after a failure that an actor restart cannot fix.
 pub trait Halt: Send + Sync + fmt::Debug {
     /// Stops the node immediately, so that no later acknowledgement can depend on data that is not durable.
-    fn halt(&self, end: End, why: &str);
+    fn halt(&self, end: ExitReason, why: &str);
 }
 
 /// The reason that a node exits. The values are the exit codes of `millpond serve`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum End {
+pub enum ExitReason {
     /// The supervision tree exhausted its restart budget (70, EX_SOFTWARE in sysexits).
     Supervision = 70,
     /// A WAL write or sync failed, so the state on disk is unknown until recovery (74, EX_IOERR).
-    Log = 74,
+    Wal = 74,
     /// The data directory is a stale copy. The node restarts itself and quarantines it. If it cannot restart itself, it must be restarted
     /// externally (75, EX_TEMPFAIL).
-    Aside = 75,
+    StaleDataDir = 75,
     /// The data directory is damaged or is not the one that the cluster expects (76, EX_PROTOCOL).
-    Store = 76,
+    BadDataDir = 76,
 }
 
 /// Returns a guard that calls `then` if it is dropped during a panic. Work on a worker thread has no supervisor, so its caller would
@@ -109,7 +109,7 @@ pub fn on_panic(then: impl FnOnce()) -> impl Drop {
 pub struct Env {
     pub node: NodeId,
     /// Identifies this run of the process.
-    pub boot: Boot,
+    pub boot: BootId,
     pub clock: Arc<dyn Clock>,
     pub random: Arc<dyn Random>,
     /// The data directory.
@@ -123,15 +123,15 @@ pub struct Env {
 /// Runs work synchronously on the calling thread, for tests.
 #[cfg(test)]
 #[derive(Debug)]
-pub(crate) struct Inline;
+pub(crate) struct InlineBlocking;
 
 #[cfg(test)]
-impl Blocking for Inline {
+impl Blocking for InlineBlocking {
     fn workers(&self) -> usize {
         1
     }
 
-    fn run(&self, _: Lane, work: Box<dyn FnOnce() + Send>) {
+    fn run(&self, _: Pool, work: Box<dyn FnOnce() + Send>) {
         work();
     }
 }

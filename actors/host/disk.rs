@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use millpond::class::Class;
+use millpond::class::ErrorClass;
 use millpond::limits;
 use millpond::storage::disk::{Disk, DiskFile, OpenMode};
 use rustix::fs::{FallocateFlags, FlockOperation};
@@ -27,28 +27,28 @@ static ZEROS: [u8; 1 << 16] = [0; 1 << 16];
 
 /// The reason that a data directory cannot be used.
 #[derive(Debug, Error)]
-pub enum FolderError {
+pub enum DataDirError {
     /// Another process holds the lock.
-    #[error("the data directory {folder} is in use by process {holder}: stop it, or give this node its own directory")]
+    #[error("the data directory {dir} is in use by process {holder}: stop it, or give this node its own directory")]
     InUse {
-        folder: PathBuf,
+        dir: PathBuf,
         /// The process id in the lock file.
         holder: String,
     },
     /// The directory cannot be created or opened.
-    #[error("cannot use the data directory {folder}: {source}")]
-    Unusable { folder: PathBuf, source: io::Error },
+    #[error("cannot use the data directory {dir}: {source}")]
+    Unusable { dir: PathBuf, source: io::Error },
 }
 
-impl FolderError {
-    pub fn class(&self) -> Class {
-        Class::Fatal
+impl DataDirError {
+    pub fn class(&self) -> ErrorClass {
+        ErrorClass::Fatal
     }
 }
 
 /// A data directory, locked by this process until the value is dropped.
 #[derive(Debug)]
-pub struct FolderDisk {
+pub struct DataDirDisk {
     root: PathBuf,
     /// The files opened read-only.
     open_files: OpenFiles,
@@ -56,13 +56,13 @@ pub struct FolderDisk {
     _lock: File,
 }
 
-impl FolderDisk {
+impl DataDirDisk {
     /// Creates the directory if necessary and locks it.
     ///
     /// # Errors
-    /// Returns [`FolderError::InUse`] if another process holds the lock, and [`FolderError::Unusable`] for any other failure.
-    pub fn open(root: &Path) -> Result<Self, FolderError> {
-        let unusable = |source| FolderError::Unusable { folder: root.to_owned(), source };
+    /// Returns [`DataDirError::InUse`] if another process holds the lock, and [`DataDirError::Unusable`] for any other failure.
+    pub fn open(root: &Path) -> Result<Self, DataDirError> {
+        let unusable = |source| DataDirError::Unusable { dir: root.to_owned(), source };
         fs::create_dir_all(root).map_err(unusable)?;
         let path = root.join(LOCK);
         let mut options = OpenOptions::new();
@@ -71,21 +71,21 @@ impl FolderDisk {
             Ok(()) => {}
             Err(Errno::WOULDBLOCK) => {
                 let holder = fs::read_to_string(&path).unwrap_or_default().trim().to_owned();
-                return Err(FolderError::InUse { folder: root.to_owned(), holder });
+                return Err(DataDirError::InUse { dir: root.to_owned(), holder });
             }
             Err(error) => return Err(unusable(error.into())),
         }
         lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id())).map_err(unusable)?;
         let kind = rustix::fs::fstatfs(&lock).map(|system| system.f_type as u32);
-        if let Some(system) = kind.ok().and_then(copying) {
+        if let Some(system) = kind.ok().and_then(copy_on_write_name) {
             tracing::warn!(
                 system,
                 "the data directory is on a copy-on-write file system, which cannot reserve space for a full disk: keep 10% of it \
                  free, or use ext4 or XFS"
             );
         }
-        let most = (descriptors::raise() / limits::SEGMENTS_OPEN_SHARE).clamp(1, limits::SEGMENTS_OPEN_MAX);
-        Ok(Self { root: root.to_owned(), open_files: OpenFiles::new(most), _lock: lock })
+        let max_open = (descriptors::raise() / limits::SEGMENTS_OPEN_SHARE).clamp(1, limits::SEGMENTS_OPEN_MAX);
+        Ok(Self { root: root.to_owned(), open_files: OpenFiles::new(max_open), _lock: lock })
     }
 
     pub fn root(&self) -> &Path {
@@ -93,8 +93,8 @@ impl FolderDisk {
     }
 
     /// Resolves a subdirectory's path. The empty string means the data directory itself.
-    fn folder(&self, folder: &str) -> io::Result<PathBuf> {
-        if folder.is_empty() { Ok(self.root.clone()) } else { self.path(folder) }
+    fn dir(&self, dir: &str) -> io::Result<PathBuf> {
+        if dir.is_empty() { Ok(self.root.clone()) } else { self.path(dir) }
     }
 
     fn path(&self, path: &str) -> io::Result<PathBuf> {
@@ -111,7 +111,7 @@ impl FolderDisk {
 }
 
 /// Returns the file system's name if it is copy-on-write. Preallocating a file does not guarantee space for writes on such a system.
-fn copying(kind: u32) -> Option<&'static str> {
+fn copy_on_write_name(kind: u32) -> Option<&'static str> {
     match kind {
         0x9123_683e => Some("btrfs"),
         0x2fc1_2fc1 => Some("ZFS"),
@@ -120,11 +120,11 @@ fn copying(kind: u32) -> Option<&'static str> {
     }
 }
 
-fn sync_folder_at(path: &Path) -> io::Result<()> {
+fn sync_dir_at(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-impl Disk for FolderDisk {
+impl Disk for DataDirDisk {
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let mut options = OpenOptions::new();
         options.read(true);
@@ -133,11 +133,11 @@ impl Disk for FolderDisk {
             OpenMode::ReadWrite => drop(options.write(true)),
             OpenMode::CreateNew => drop(options.write(true).create_new(true)),
         }
-        Ok(Arc::new(FolderFile { file: options.open(self.path(path)?)? }))
+        Ok(Arc::new(DataDirFile { file: options.open(self.path(path)?)? }))
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<String>> {
-        let entries = match fs::read_dir(self.folder(folder)?) {
+    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
+        let entries = match fs::read_dir(self.dir(dir)?) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(error) => return Err(error),
@@ -152,40 +152,40 @@ impl Disk for FolderDisk {
         Ok(names)
     }
 
-    fn make_folder(&self, folder: &str) -> io::Result<()> {
-        let mut path = self.folder(folder)?;
+    fn create_dir(&self, dir: &str) -> io::Result<()> {
+        let mut path = self.dir(dir)?;
         fs::create_dir_all(&path)?;
         while path != self.root && path.pop() {
-            sync_folder_at(&path)?;
+            sync_dir_at(&path)?;
         }
         Ok(())
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
         let path = self.path(path)?;
-        self.open_files.lose_name(&path)?;
+        self.open_files.pin_before_unlink(&path)?;
         fs::remove_file(path)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let (from, to) = (self.path(from)?, self.path(to)?);
-        self.open_files.lose_name(&from)?;
-        self.open_files.lose_name(&to)?;
+        self.open_files.pin_before_unlink(&from)?;
+        self.open_files.pin_before_unlink(&to)?;
         fs::rename(from, to)
     }
 
-    fn move_folder(&self, from: &str, to: &str) -> io::Result<()> {
+    fn rename_dir(&self, from: &str, to: &str) -> io::Result<()> {
         let (from, to) = (self.path(from)?, self.path(to)?);
-        self.open_files.lose_name(&from)?;
+        self.open_files.pin_before_unlink(&from)?;
         match fs::rename(&from, &to) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             renamed => renamed?,
         }
-        [to, from].iter().filter_map(|path| path.parent()).try_for_each(sync_folder_at)
+        [to, from].iter().filter_map(|path| path.parent()).try_for_each(sync_dir_at)
     }
 
-    fn sync_folder(&self, folder: &str) -> io::Result<()> {
-        sync_folder_at(&self.folder(folder)?)
+    fn sync_dir(&self, dir: &str) -> io::Result<()> {
+        sync_dir_at(&self.dir(dir)?)
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
@@ -202,11 +202,11 @@ impl Disk for FolderDisk {
 }
 
 #[derive(Debug)]
-struct FolderFile {
+struct DataDirFile {
     file: File,
 }
 
-impl FolderFile {
+impl DataDirFile {
     /// Writes all slices with as few system calls as the kernel allows.
     fn write_slices(&self, mut offset: u64, mut slices: &mut [IoSlice<'_>]) -> io::Result<()> {
         while !slices.is_empty() {
@@ -225,7 +225,7 @@ impl FolderFile {
     }
 }
 
-impl DiskFile for FolderFile {
+impl DiskFile for DataDirFile {
     fn len(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
     }
@@ -276,41 +276,41 @@ mod tests {
     use bytes::Bytes;
     use millpond::entry::{Entry, EntryKind, HardState};
     use millpond::id::{Index, ReplicaId, ShardId, Term};
-    use millpond::storage::wal::{LogOp, Space, Wal, WalOptions};
+    use millpond::storage::wal::{RaftLogOp, WalSpace, Wal, WalOptions};
 
     use super::*;
 
     #[test]
     fn copy_on_write_file_systems_are_detected() {
-        assert_eq!(copying(0x9123_683e), Some("btrfs"));
-        assert_eq!(copying(0xef53), None, "ext4");
+        assert_eq!(copy_on_write_name(0x9123_683e), Some("btrfs"));
+        assert_eq!(copy_on_write_name(0xef53), None, "ext4");
     }
 
     #[test]
     fn reserve_allocates_blocks_without_changing_the_length() {
-        let folder = tempfile::tempdir().unwrap();
-        let disk = FolderDisk::open(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let disk = DataDirDisk::open(dir.path()).unwrap();
         let file = disk.open("file", OpenMode::CreateNew).unwrap();
         file.reserve(1 << 20).unwrap();
         file.write_at(0, &[b"abc"]).unwrap();
-        let blocks = std::os::unix::fs::MetadataExt::blocks(&fs::metadata(folder.path().join("file")).unwrap());
+        let blocks = std::os::unix::fs::MetadataExt::blocks(&fs::metadata(dir.path().join("file")).unwrap());
         assert!(file.len().unwrap() == 3 && blocks * 512 >= 1 << 20, "{blocks} blocks of 512 bytes");
     }
 
     #[test]
     fn a_locked_directory_cannot_be_opened_again() {
-        let folder = tempfile::tempdir().unwrap();
-        let disk = FolderDisk::open(folder.path()).unwrap();
-        let error = FolderDisk::open(folder.path()).unwrap_err();
+        let dir = tempfile::tempdir().unwrap();
+        let disk = DataDirDisk::open(dir.path()).unwrap();
+        let error = DataDirDisk::open(dir.path()).unwrap_err();
         assert!(error.to_string().contains(&format!("in use by process {}", std::process::id())), "{error}");
         drop(disk);
-        FolderDisk::open(folder.path()).unwrap();
+        DataDirDisk::open(dir.path()).unwrap();
     }
 
     #[test]
     fn a_path_cannot_escape_the_directory() {
-        let folder = tempfile::tempdir().unwrap();
-        let disk = FolderDisk::open(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let disk = DataDirDisk::open(dir.path()).unwrap();
         for path in ["../x", "/etc/passwd", "wal/../../x", "", "a//b", ".hidden", "sp ace"] {
             let error = disk.open(path, OpenMode::CreateNew).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::InvalidInput, "{path}");
@@ -319,9 +319,9 @@ mod tests {
 
     #[test]
     fn vectored_writes_and_file_operations_work() {
-        let folder = tempfile::tempdir().unwrap();
-        let disk = FolderDisk::open(folder.path()).unwrap();
-        disk.make_folder("a/b").unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let disk = DataDirDisk::open(dir.path()).unwrap();
+        disk.create_dir("a/b").unwrap();
         let file = disk.open("a/b/c", OpenMode::CreateNew).unwrap();
         let bytes: Vec<[u8; 3]> = (0..3_000_u32).map(|at| [at as u8, (at >> 8) as u8, 0xff]).collect();
         let mut parts: Vec<&[u8]> = bytes.iter().map(|part| &part[..]).collect();
@@ -333,26 +333,26 @@ mod tests {
         assert_eq!(read, bytes.concat());
         assert_eq!(file.read_at(8, &mut read).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
         disk.rename("a/b/c", "a/b/d").unwrap();
-        disk.sync_folder("a/b").unwrap();
+        disk.sync_dir("a/b").unwrap();
         assert_eq!(disk.list("a/b").unwrap(), ["d"]);
         assert!(disk.list("none").unwrap().is_empty() && disk.free_bytes().unwrap() > 0);
         assert!(disk.total_bytes().unwrap() > disk.free_bytes().unwrap());
-        disk.move_folder("a", "c").unwrap();
-        disk.move_folder("a", "c").unwrap();
+        disk.rename_dir("a", "c").unwrap();
+        disk.rename_dir("a", "c").unwrap();
         assert_eq!(disk.list("c/b").unwrap(), ["d"]);
-        disk.move_folder("c", "a").unwrap();
+        disk.rename_dir("c", "a").unwrap();
         disk.remove("a/b/d").unwrap();
         assert_eq!(disk.remove("a/b/d").unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 
     #[test]
     fn a_wal_is_recovered_from_a_real_directory() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let options =
-            WalOptions { segment_bytes: 1 << 20, bytes_max: 8 << 20, reserve_bytes: 64 << 10, pin_bytes_max: 4 << 10 };
+            WalOptions { file_bytes: 1 << 20, bytes_max: 8 << 20, reserve_bytes: 64 << 10, pin_bytes_max: 4 << 10 };
         let (shard, replica) = (ShardId(3), ReplicaId(1));
         let open = |seed| {
-            let disk = FolderDisk::open(folder.path()).unwrap();
+            let disk = DataDirDisk::open(dir.path()).unwrap();
             Wal::open(Arc::new(disk), options, seed).unwrap().0
         };
         let mut wal = open(1);
@@ -365,10 +365,10 @@ mod tests {
         let hard_state = HardState { term: Term(1), vote: Some(replica), commit: Index(150) };
         let entries: Vec<Entry> = (1..=200).map(entry).collect();
         for group in entries.chunks(10) {
-            let op = LogOp::Append { truncate_from: None, entries: group.to_vec(), hard_state: Some(hard_state) };
+            let op = RaftLogOp::Append { truncate_from: None, entries: group.to_vec(), hard_state: Some(hard_state) };
             wal.append(shard, replica, op).unwrap();
             assert!(wal.flush().unwrap().bytes < 10 * 10_500);
-            assert_eq!(wal.tend().unwrap().space, Space::Ample);
+            assert_eq!(wal.maintain().unwrap().space, WalSpace::Ample);
         }
         drop(wal);
         let recovered = open(2).load(shard, replica).unwrap();

@@ -7,20 +7,20 @@
 use std::io;
 use std::sync::Arc;
 
-use millpond::config::Limits;
+use millpond::config::NodeLimits;
 use millpond::limits;
-use millpond_api::status::{Fill, Mark};
+use millpond_api::status::{DiskUsage, Watermark};
 
-use crate::board::Board;
-use crate::env::{Env, Lane};
-use crate::supervision::{Actor, ActorError, Own};
+use crate::state::NodeState;
+use crate::env::{Env, Pool};
+use crate::supervision::{Actor, ActorError, SelfRef};
 
 #[derive(Debug)]
 pub enum DiskWatchMessage {
     /// Checks the disk usage.
-    Look,
+    Check,
     /// The free and total bytes.
-    Seen(io::Result<(u64, u64)>),
+    Checked(io::Result<(u64, u64)>),
 }
 
 /// The actor that monitors disk usage.
@@ -30,8 +30,8 @@ pub struct DiskWatch;
 #[derive(Debug)]
 pub struct DiskWatchArguments {
     /// Contains the watermarks.
-    pub limits: Limits,
-    pub board: Board,
+    pub limits: NodeLimits,
+    pub node_state: NodeState,
     pub env: Env,
 }
 
@@ -39,7 +39,7 @@ pub struct DiskWatchArguments {
 pub struct DiskWatchState {
     arguments: DiskWatchArguments,
     /// Whether a check is running on a worker thread.
-    looking: bool,
+    checking: bool,
 }
 
 impl Actor for DiskWatch {
@@ -49,35 +49,35 @@ impl Actor for DiskWatch {
 
     async fn pre_start(
         &self,
-        myself: &Own<DiskWatchMessage>,
+        myself: &SelfRef<DiskWatchMessage>,
         arguments: DiskWatchArguments,
     ) -> Result<DiskWatchState, ActorError> {
-        drop(myself.cast_every(limits::DISK_LOOK, || DiskWatchMessage::Look));
-        Ok(DiskWatchState { arguments, looking: false })
+        drop(myself.cast_every(limits::DISK_CHECK_INTERVAL, || DiskWatchMessage::Check));
+        Ok(DiskWatchState { arguments, checking: false })
     }
 
     async fn handle(
         &self,
-        myself: &Own<DiskWatchMessage>,
+        myself: &SelfRef<DiskWatchMessage>,
         message: DiskWatchMessage,
         state: &mut DiskWatchState,
     ) -> Result<(), ActorError> {
         match message {
-            DiskWatchMessage::Look if state.looking => {}
-            DiskWatchMessage::Look => {
-                state.looking = true;
+            DiskWatchMessage::Check if state.checking => {}
+            DiskWatchMessage::Check => {
+                state.checking = true;
                 let (disk, myself) = (Arc::clone(&state.arguments.env.disk), myself.clone());
-                let look = move || {
+                let check = move || {
                     let seen = disk.free_bytes().and_then(|free| Ok((free, disk.total_bytes()?)));
                     // The send fails only if this incarnation of the actor has stopped.
-                    let _ = myself.cast(DiskWatchMessage::Seen(seen));
+                    let _ = myself.cast(DiskWatchMessage::Checked(seen));
                 };
-                state.arguments.env.blocking.run(Lane::Work, Box::new(look));
+                state.arguments.env.blocking.run(Pool::Work, Box::new(check));
             }
-            DiskWatchMessage::Seen(seen) => {
-                state.looking = false;
+            DiskWatchMessage::Checked(seen) => {
+                state.checking = false;
                 match seen {
-                    Ok((free, total)) => state.seen(myself, free, total),
+                    Ok((free, total)) => state.on_checked(myself, free, total),
                     Err(error) => tracing::warn!(%error, "cannot determine disk usage"),
                 }
             }
@@ -87,56 +87,56 @@ impl Actor for DiskWatch {
 }
 
 impl DiskWatchState {
-    fn seen(&self, myself: &Own<DiskWatchMessage>, free_bytes: u64, total_bytes: u64) {
-        let DiskWatchArguments { limits, board, .. } = &self.arguments;
-        let before = board.disk().usage().mark;
-        let mut fill = Fill { free_bytes, total_bytes, mark: before };
-        fill.mark = reached(&fill, limits);
-        myself.detail("used", format_args!("{} %", fill.used_percent()));
-        if fill.mark != before {
-            tell(before, &fill);
+    fn on_checked(&self, myself: &SelfRef<DiskWatchMessage>, free_bytes: u64, total_bytes: u64) {
+        let DiskWatchArguments { limits, node_state, .. } = &self.arguments;
+        let before = node_state.disk().usage().mark;
+        let mut usage = DiskUsage { free_bytes, total_bytes, mark: before };
+        usage.mark = current_watermark(&usage, limits);
+        myself.detail("used", format_args!("{} %", usage.used_percent()));
+        if usage.mark != before {
+            log_watermark_change(before, &usage);
         }
-        board.disk().set_usage(fill);
+        node_state.disk().set_usage(usage);
     }
 }
 
 /// Logs a change of watermark.
-fn tell(before: Mark, fill: &Fill) {
-    let (used, free_bytes) = (fill.used_percent(), fill.free_bytes);
-    match fill.mark {
-        Mark::None => tracing::info!(used_percent = used, free_bytes, "disk usage is back below the warning watermark"),
-        Mark::Warning if before == Mark::Refusing => {
+fn log_watermark_change(before: Watermark, usage: &DiskUsage) {
+    let (used, free_bytes) = (usage.used_percent(), usage.free_bytes);
+    match usage.mark {
+        Watermark::None => tracing::info!(used_percent = used, free_bytes, "disk usage is back below the warning watermark"),
+        Watermark::Warning if before == Watermark::Refusing => {
             tracing::warn!(
                 used_percent = used,
                 free_bytes,
                 "ingest is accepted again; disk usage is still above the warning watermark"
             );
         }
-        Mark::Warning => tracing::warn!(used_percent = used, free_bytes, "the disk is filling up"),
-        Mark::Refusing => {
+        Watermark::Warning => tracing::warn!(used_percent = used, free_bytes, "the disk is filling up"),
+        Watermark::Refusing => {
             tracing::error!(used_percent = used, free_bytes, "the disk is nearly full: ingest is refused");
         }
     }
 }
 
-/// Returns the current watermark. `fill.mark` is the previous one.
+/// Returns the current watermark. `usage.mark` is the previous one.
 ///
 /// A watermark is cleared only once usage is 1% of the disk below it. Without this hysteresis, retention, WAL file recycling and other
 /// programs would make it flap. A watermark of 100% is disabled.
-fn reached(fill: &Fill, limits: &Limits) -> Mark {
-    let used = fill.used_percent();
-    let at = |mark: Mark, percent: u64, free: u64| {
-        let (back, slack) = if fill.mark >= mark { (1, fill.total_bytes / 100) } else { (0, 0) };
-        percent < 100 && used >= percent.saturating_sub(back) && fill.free_bytes <= free.saturating_add(slack)
+fn current_watermark(usage: &DiskUsage, limits: &NodeLimits) -> Watermark {
+    let used = usage.used_percent();
+    let at = |mark: Watermark, percent: u64, free: u64| {
+        let (back, slack) = if usage.mark >= mark { (1, usage.total_bytes / 100) } else { (0, 0) };
+        percent < 100 && used >= percent.saturating_sub(back) && usage.free_bytes <= free.saturating_add(slack)
     };
-    if fill.total_bytes == 0 {
-        Mark::None
-    } else if at(Mark::Refusing, limits.disk_refuse_percent, limits.disk_refuse_free.0) {
-        Mark::Refusing
-    } else if at(Mark::Warning, limits.disk_warn_percent, limits.disk_warn_free.0) {
-        Mark::Warning
+    if usage.total_bytes == 0 {
+        Watermark::None
+    } else if at(Watermark::Refusing, limits.disk_refuse_percent, limits.disk_refuse_free.0) {
+        Watermark::Refusing
+    } else if at(Watermark::Warning, limits.disk_warn_percent, limits.disk_warn_free.0) {
+        Watermark::Warning
     } else {
-        Mark::None
+        Watermark::None
     }
 }
 
@@ -146,9 +146,9 @@ mod tests {
 
     use super::*;
 
-    fn limits(percent: (u64, u64), free: (u64, u64)) -> Limits {
+    fn limits(percent: (u64, u64), free: (u64, u64)) -> NodeLimits {
         let settings = NodeFile::default().resolve("node.toml", None).unwrap();
-        Limits {
+        NodeLimits {
             disk_warn_percent: percent.0,
             disk_refuse_percent: percent.1,
             disk_warn_free: ByteSize(free.0),
@@ -157,33 +157,33 @@ mod tests {
         }
     }
 
-    fn of(mark: Mark, free_bytes: u64, total_bytes: u64) -> Fill {
-        Fill { free_bytes, total_bytes, mark }
+    fn disk_usage(mark: Watermark, free_bytes: u64, total_bytes: u64) -> DiskUsage {
+        DiskUsage { free_bytes, total_bytes, mark }
     }
 
     #[test]
     fn a_watermark_is_set_at_its_percentage_and_cleared_one_percent_below() {
         let wanted = limits((85, 95), (u64::MAX, u64::MAX));
-        let at = |before, free| reached(&of(before, free, 1_000), &wanted);
-        assert_eq!(at(Mark::None, 151), Mark::None);
-        assert_eq!(at(Mark::None, 150), Mark::Warning);
-        assert_eq!((at(Mark::Warning, 160), at(Mark::Warning, 161)), (Mark::Warning, Mark::None));
-        assert_eq!((at(Mark::Warning, 51), at(Mark::Warning, 50)), (Mark::Warning, Mark::Refusing));
-        assert_eq!((at(Mark::Refusing, 60), at(Mark::Refusing, 61)), (Mark::Refusing, Mark::Warning));
-        assert_eq!(reached(&of(Mark::None, 0, 0), &wanted), Mark::None, "the disk size is unknown");
-        assert_eq!(reached(&of(Mark::None, 0, u64::MAX), &wanted), Mark::Refusing);
+        let at = |before, free| current_watermark(&disk_usage(before, free, 1_000), &wanted);
+        assert_eq!(at(Watermark::None, 151), Watermark::None);
+        assert_eq!(at(Watermark::None, 150), Watermark::Warning);
+        assert_eq!((at(Watermark::Warning, 160), at(Watermark::Warning, 161)), (Watermark::Warning, Watermark::None));
+        assert_eq!((at(Watermark::Warning, 51), at(Watermark::Warning, 50)), (Watermark::Warning, Watermark::Refusing));
+        assert_eq!((at(Watermark::Refusing, 60), at(Watermark::Refusing, 61)), (Watermark::Refusing, Watermark::Warning));
+        assert_eq!(current_watermark(&disk_usage(Watermark::None, 0, 0), &wanted), Watermark::None, "the disk size is unknown");
+        assert_eq!(current_watermark(&disk_usage(Watermark::None, 0, u64::MAX), &wanted), Watermark::Refusing);
         let none = limits((100, 100), (u64::MAX, u64::MAX));
-        assert_eq!(reached(&of(Mark::None, 0, u64::MAX), &none), Mark::None, "the watermarks are disabled");
+        assert_eq!(current_watermark(&disk_usage(Watermark::None, 0, u64::MAX), &none), Watermark::None, "the watermarks are disabled");
     }
 
     #[test]
     fn a_watermark_also_requires_low_free_space() {
         let wanted = limits((85, 95), (30, 8));
-        let at = |before, free| reached(&of(before, free, 1_000), &wanted);
-        assert_eq!((at(Mark::None, 31), at(Mark::None, 30)), (Mark::None, Mark::Warning));
-        assert_eq!((at(Mark::Warning, 40), at(Mark::Warning, 41)), (Mark::Warning, Mark::None));
-        assert_eq!((at(Mark::Warning, 9), at(Mark::Warning, 8)), (Mark::Warning, Mark::Refusing));
-        assert_eq!((at(Mark::Refusing, 18), at(Mark::Refusing, 19)), (Mark::Refusing, Mark::Warning));
-        assert_eq!(reached(&of(Mark::None, 1, 10), &wanted), Mark::Warning, "the percentage decides on a small disk");
+        let at = |before, free| current_watermark(&disk_usage(before, free, 1_000), &wanted);
+        assert_eq!((at(Watermark::None, 31), at(Watermark::None, 30)), (Watermark::None, Watermark::Warning));
+        assert_eq!((at(Watermark::Warning, 40), at(Watermark::Warning, 41)), (Watermark::Warning, Watermark::None));
+        assert_eq!((at(Watermark::Warning, 9), at(Watermark::Warning, 8)), (Watermark::Warning, Watermark::Refusing));
+        assert_eq!((at(Watermark::Refusing, 18), at(Watermark::Refusing, 19)), (Watermark::Refusing, Watermark::Warning));
+        assert_eq!(current_watermark(&disk_usage(Watermark::None, 1, 10), &wanted), Watermark::Warning, "the percentage decides on a small disk");
     }
 }

@@ -3,19 +3,19 @@
 use std::sync::Arc;
 
 use millpond::storage::disk::Disk;
-use millpond_api::status::Mark;
+use millpond_api::status::Watermark;
 
-use crate::board::Board;
+use crate::state::NodeState;
 use crate::metrics::Metrics;
 
 /// Registers gauges for the size of the disk and for the watermarks that its usage has reached.
-pub fn register(metrics: &Metrics, disk: &Arc<dyn Disk>, state: &Board) {
+pub fn register(metrics: &Metrics, disk: &Arc<dyn Disk>, state: &NodeState) {
     let (for_free, for_total) = (Arc::clone(disk), Arc::clone(disk));
     metrics.gauge("disk_free_bytes", "Free bytes on the data disk", move || for_free.free_bytes().ok());
     metrics.gauge("disk_total_bytes", "Size of the data disk", move || for_total.total_bytes().ok());
     let (for_warning, for_full) = (state.clone(), state.clone());
     metrics.gauge("disk_warning", "1 if disk usage is above the warning watermark", move || {
-        Some((for_warning.disk().usage().mark >= Mark::Warning).into())
+        Some((for_warning.disk().usage().mark >= Watermark::Warning).into())
     });
     metrics.gauge("disk_full", "1 if ingest is refused because the disk is full or nearly full", move || {
         Some(for_full.disk().check_space().is_err().into())
@@ -26,7 +26,7 @@ pub fn register(metrics: &Metrics, disk: &Arc<dyn Disk>, state: &Board) {
 mod tests {
     use millpond::id::NodeId;
     use millpond::storage::lossy::LossyDisk;
-    use millpond_api::status::Fill;
+    use millpond_api::status::DiskUsage;
 
     use super::*;
     use crate::metrics::tests::assert_scraped;
@@ -34,10 +34,10 @@ mod tests {
 
     #[test]
     fn size_and_watermarks_are_exported() {
-        let (registry, state) = (Metrics::default(), Board::new(NodeId(1), 1, &test_tree(false)));
+        let (registry, state) = (Metrics::default(), NodeState::new(NodeId(1), 1, &test_tree(false)));
         let disk: Arc<dyn Disk> = Arc::new(LossyDisk::new(1));
         register(&registry, &disk, &state);
-        state.disk().set_usage(Fill { mark: Mark::Warning, ..Fill::default() });
+        state.disk().set_usage(DiskUsage { mark: Watermark::Warning, ..DiskUsage::default() });
         let free = format!("millpond_disk_free_bytes {}", disk.free_bytes().unwrap());
         let total = format!("millpond_disk_total_bytes {}", disk.total_bytes().unwrap());
         assert_scraped(&registry, &[&free, &total, "millpond_disk_warning 1", "millpond_disk_full 0"]);

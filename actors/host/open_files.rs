@@ -15,25 +15,25 @@ use millpond::storage::disk::DiskFile;
 
 /// The read-only files of one data directory. Clones share the cache.
 #[derive(Clone, Debug)]
-pub(super) struct OpenFiles(Arc<Shared>);
+pub(super) struct OpenFiles(Arc<OpenFilesInner>);
 
 #[derive(Debug)]
-struct Shared {
-    most: usize,
-    state: Mutex<State>,
+struct OpenFilesInner {
+    max_open: usize,
+    state: Mutex<OpenFilesState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct OpenFilesState {
     /// The open files that may be closed, in eviction order.
-    open: VecDeque<Weak<ReadFile>>,
+    open: VecDeque<Weak<ReadOnlyFile>>,
     /// All live handles, by path.
-    named: BTreeMap<PathBuf, Vec<Weak<ReadFile>>>,
+    by_path: BTreeMap<PathBuf, Vec<Weak<ReadOnlyFile>>>,
 }
 
 /// A handle to a read-only file.
 #[derive(Debug)]
-struct ReadFile {
+struct ReadOnlyFile {
     myself: Weak<Self>,
     path: PathBuf,
     files: OpenFiles,
@@ -41,7 +41,7 @@ struct ReadFile {
     /// Whether the file was read since it was last considered for eviction.
     is_used: AtomicBool,
     /// Whether the file was, or is about to be, deleted or renamed.
-    is_nameless: AtomicBool,
+    is_unlinked: AtomicBool,
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -49,37 +49,37 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl OpenFiles {
-    /// Creates a cache that keeps at most `most` files open.
-    pub(super) fn new(most: usize) -> Self {
-        Self(Arc::new(Shared { most, state: Mutex::default() }))
+    /// Creates a cache that keeps at most `max_open` files open.
+    pub(super) fn new(max_open: usize) -> Self {
+        Self(Arc::new(OpenFilesInner { max_open, state: Mutex::default() }))
     }
 
     pub(super) fn open(&self, path: PathBuf) -> io::Result<Arc<dyn DiskFile>> {
         let file = Arc::new(File::open(&path)?);
-        let read = Arc::new_cyclic(|myself| ReadFile {
+        let read = Arc::new_cyclic(|myself| ReadOnlyFile {
             myself: myself.clone(),
             path: path.clone(),
             files: self.clone(),
             file: Mutex::new(Some(file)),
             is_used: AtomicBool::new(false),
-            is_nameless: AtomicBool::new(false),
+            is_unlinked: AtomicBool::new(false),
         });
-        locked(&self.0.state).named.entry(path).or_default().push(Arc::downgrade(&read));
+        locked(&self.0.state).by_path.entry(path).or_default().push(Arc::downgrade(&read));
         self.opened(&read);
         Ok(read)
     }
 
     /// Registers a newly opened file and closes the least recently read files until the limit is met.
-    fn opened(&self, read: &Arc<ReadFile>) {
+    fn opened(&self, read: &Arc<ReadOnlyFile>) {
         // Dropping the last handle to a file locks the state, so these must be dropped after the lock is released.
-        let mut looked_at = Vec::new();
+        let mut visited = Vec::new();
         let mut state = locked(&self.0.state);
-        if read.is_nameless.load(Ordering::Relaxed) {
+        if read.is_unlinked.load(Ordering::Relaxed) {
             return;
         }
         state.open.push_back(Arc::downgrade(read));
         let mut left = 2 * state.open.len();
-        while state.open.len() > self.0.most && left > 0 {
+        while state.open.len() > self.0.max_open && left > 0 {
             left -= 1;
             let Some(oldest) = state.open.pop_front().and_then(|oldest| oldest.upgrade()) else { continue };
             if oldest.is_used.swap(false, Ordering::Relaxed) && left > 0 {
@@ -87,25 +87,25 @@ impl OpenFiles {
             } else {
                 *locked(&oldest.file) = None;
             }
-            looked_at.push(oldest);
+            visited.push(oldest);
         }
         drop(state);
     }
 
     /// Keeps the file at `path`, or all files below it, open for existing handles. Call this before deleting or renaming the path.
-    pub(super) fn lose_name(&self, path: &Path) -> io::Result<()> {
-        let lost: Vec<Arc<ReadFile>> = {
+    pub(super) fn pin_before_unlink(&self, path: &Path) -> io::Result<()> {
+        let lost: Vec<Arc<ReadOnlyFile>> = {
             let mut state = locked(&self.0.state);
             let names: Vec<PathBuf> = state
-                .named
+                .by_path
                 .range(path.to_owned()..)
                 .map(|(name, _)| name)
                 .take_while(|name| name.starts_with(path))
                 .cloned()
                 .collect();
-            let files = names.iter().filter_map(|name| state.named.remove(name)).flatten();
-            let lost: Vec<Arc<ReadFile>> = files.filter_map(|file| file.upgrade()).collect();
-            lost.iter().for_each(|lost| lost.is_nameless.store(true, Ordering::Relaxed));
+            let files = names.iter().filter_map(|name| state.by_path.remove(name)).flatten();
+            let lost: Vec<Arc<ReadOnlyFile>> = files.filter_map(|file| file.upgrade()).collect();
+            lost.iter().for_each(|lost| lost.is_unlinked.store(true, Ordering::Relaxed));
             state.open.retain(|open| !lost.iter().any(|lost| open.ptr_eq(&lost.myself)));
             lost
         };
@@ -117,7 +117,7 @@ impl OpenFiles {
     }
 }
 
-impl ReadFile {
+impl ReadOnlyFile {
     /// Returns the open file, and whether it had to be reopened.
     fn open(&self) -> io::Result<(Arc<File>, bool)> {
         let mut file = locked(&self.file);
@@ -138,25 +138,25 @@ impl ReadFile {
         Ok(file)
     }
 
-    fn refuse<T>(&self) -> io::Result<T> {
+    fn read_only_error<T>(&self) -> io::Result<T> {
         Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("{} is open read-only", self.path.display())))
     }
 }
 
-impl Drop for ReadFile {
+impl Drop for ReadOnlyFile {
     fn drop(&mut self) {
         let mut state = locked(&self.files.0.state);
-        if let Some(files) = state.named.get_mut(&self.path) {
+        if let Some(files) = state.by_path.get_mut(&self.path) {
             files.retain(|file| !file.ptr_eq(&self.myself));
             if files.is_empty() {
-                state.named.remove(&self.path);
+                state.by_path.remove(&self.path);
             }
         }
         state.open.retain(|open| !open.ptr_eq(&self.myself));
     }
 }
 
-impl DiskFile for ReadFile {
+impl DiskFile for ReadOnlyFile {
     fn len(&self) -> io::Result<u64> {
         Ok(self.file()?.metadata()?.len())
     }
@@ -166,7 +166,7 @@ impl DiskFile for ReadFile {
     }
 
     fn write_at(&self, _: u64, _: &[&[u8]]) -> io::Result<()> {
-        self.refuse()
+        self.read_only_error()
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -174,15 +174,15 @@ impl DiskFile for ReadFile {
     }
 
     fn set_len(&self, _: u64) -> io::Result<()> {
-        self.refuse()
+        self.read_only_error()
     }
 
     fn allocate(&self, _: u64) -> io::Result<()> {
-        self.refuse()
+        self.read_only_error()
     }
 
     fn reserve(&self, _: u64) -> io::Result<()> {
-        self.refuse()
+        self.read_only_error()
     }
 }
 
@@ -190,17 +190,17 @@ impl DiskFile for ReadFile {
 mod tests {
     use super::*;
 
-    fn open_now(files: &OpenFiles) -> usize {
+    fn open_count(files: &OpenFiles) -> usize {
         let state = locked(&files.0.state);
-        let is_open = |file: &Weak<ReadFile>| file.upgrade().is_some_and(|file| locked(&file.file).is_some());
-        state.named.values().flatten().filter(|file| is_open(file)).count()
+        let is_open = |file: &Weak<ReadOnlyFile>| file.upgrade().is_some_and(|file| locked(&file.file).is_some());
+        state.by_path.values().flatten().filter(|file| is_open(file)).count()
     }
 
     #[test]
     fn evicted_files_are_reopened_and_stay_readable_after_deletion() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let files = OpenFiles::new(3);
-        let path = |at: usize| folder.path().join(format!("{at:02}"));
+        let path = |at: usize| dir.path().join(format!("{at:02}"));
         let held: Vec<Arc<dyn DiskFile>> = (0..20)
             .map(|at| {
                 std::fs::write(path(at), [at as u8; 4]).unwrap();
@@ -214,16 +214,16 @@ mod tests {
         };
         for at in (0..20).chain((0..20).rev()) {
             assert_eq!(read(at), at);
-            assert!(open_now(&files) <= 3);
+            assert!(open_count(&files) <= 3);
         }
         for at in 0..20 {
-            files.lose_name(&path(at)).unwrap();
+            files.pin_before_unlink(&path(at)).unwrap();
             std::fs::remove_file(path(at)).unwrap();
         }
         assert!((0..20).all(|at| read(at) == at), "existing handles can still read deleted files");
         assert!(files.open(path(0)).is_err());
         drop(held);
         let state = locked(&files.0.state);
-        assert!(state.open.is_empty() && state.named.is_empty());
+        assert!(state.open.is_empty() && state.by_path.is_empty());
     }
 }

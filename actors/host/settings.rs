@@ -34,18 +34,18 @@ pub fn load(path: Option<&Path>, change: impl FnOnce(&mut NodeFile)) -> Result<C
     };
     let file = path.display().to_string();
     let mut node = NodeFile::parse(&read(path)?, &file)?;
-    let folder = path.parent().unwrap_or(Path::new(""));
-    node.tls = node.tls.map(|tls| tls.with_paths(|named| folder.join(named).display().to_string()));
+    let dir = path.parent().unwrap_or(Path::new(""));
+    node.tls = node.tls.map(|tls| tls.with_paths(|named| dir.join(named).display().to_string()));
     for file in node.listeners.iter_mut().filter_map(|listener| listener.shared_key_file.as_mut()) {
-        *file = folder.join(&*file).display().to_string();
+        *file = dir.join(&*file).display().to_string();
     }
     change(&mut node);
     let Some(cluster) = node.cluster.clone() else { return Ok(node.resolve(&file, None)?) };
-    let cluster = folder.join(cluster);
+    let cluster = dir.join(cluster);
     let cluster_file = cluster.display().to_string();
-    let beside = cluster.parent().unwrap_or(Path::new("")).to_owned();
+    let cluster_dir = cluster.parent().unwrap_or(Path::new("")).to_owned();
     let cluster = ClusterFile::parse(&read(&cluster)?, &cluster_file)?;
-    let cluster = cluster.with_paths(|named| beside.join(named).display().to_string());
+    let cluster = cluster.with_paths(|named| cluster_dir.join(named).display().to_string());
     Ok(node.resolve(&file, Some((cluster, &cluster_file)))?)
 }
 
@@ -64,11 +64,11 @@ mod tests {
 
     use super::*;
 
-    fn shipped() -> Vec<PathBuf> {
+    fn example_node_files() -> Vec<PathBuf> {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../cluster-config");
-        let folders = fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path());
+        let dirs = fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path());
         let mut files: Vec<PathBuf> =
-            folders.flat_map(|folder| fs::read_dir(folder).unwrap()).map(|entry| entry.unwrap().path()).collect();
+            dirs.flat_map(|dir| fs::read_dir(dir).unwrap()).map(|entry| entry.unwrap().path()).collect();
         files.retain(|file| file.file_name().is_some_and(|name| name != "cluster.toml"));
         files.sort();
         files
@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn the_example_configurations_are_valid() {
         let mut clusters: BTreeMap<PathBuf, (u64, usize, BTreeSet<String>)> = BTreeMap::new();
-        for file in shipped() {
+        for file in example_node_files() {
             let config = load(Some(&file), |_| {}).unwrap();
             let of_cluster = clusters.entry(file.parent().unwrap().to_owned()).or_default();
             *of_cluster = (config.cluster.fingerprint(), config.cluster.nodes.len(), std::mem::take(&mut of_cluster.2));
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn the_command_line_overrides_the_file() {
-        let file = shipped().into_iter().find(|file| file.ends_with("three/node-2.toml")).unwrap();
+        let file = example_node_files().into_iter().find(|file| file.ends_with("three/node-2.toml")).unwrap();
         let config = load(Some(&file), |node| node.data = Some("elsewhere".to_owned())).unwrap();
         assert_eq!((config.node.data.as_str(), config.node.id.0), ("elsewhere", 2));
     }

@@ -12,12 +12,12 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use crate::clock::Clock;
-use crate::env::{Blocking, End, Frame, Halt, Lane, PeerLink, Random};
+use crate::env::{Blocking, ExitReason, Frame, Halt, Pool, PeerLink, Random};
 
 #[derive(Debug)]
-pub struct MachineClock;
+pub struct SystemClock;
 
-impl Clock for MachineClock {
+impl Clock for SystemClock {
     fn now(&self) -> i64 {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
@@ -26,10 +26,10 @@ impl Clock for MachineClock {
 
 /// Randomness from the standard library's hash table seeds. Used for ids and timer jitter, never for secrets.
 #[derive(Debug)]
-pub struct MachineRandom;
+pub struct SystemRandom;
 
-impl Random for MachineRandom {
-    fn draw(&self) -> u64 {
+impl Random for SystemRandom {
+    fn next_u64(&self) -> u64 {
         RandomState::new().build_hasher().finish()
     }
 }
@@ -37,8 +37,8 @@ impl Random for MachineRandom {
 /// One WAL thread, plus pools on tokio's blocking threads for all other work. Each pool has a concurrency limit, which is one for
 /// compaction. Queries are limited by the query scheduler instead of a pool.
 #[derive(Debug)]
-pub struct MachineThreads {
-    log: Mutex<mpsc::Sender<Box<dyn FnOnce() + Send>>>,
+pub struct SystemThreads {
+    wal: Mutex<mpsc::Sender<Box<dyn FnOnce() + Send>>>,
     count: usize,
     pools: Pools,
     runtime: tokio::runtime::Handle,
@@ -49,75 +49,75 @@ pub struct MachineThreads {
 struct Pools {
     work: Arc<Semaphore>,
     seal: Arc<Semaphore>,
-    merge: Arc<Semaphore>,
+    compaction: Arc<Semaphore>,
     snapshot: Arc<Semaphore>,
     files: Arc<Semaphore>,
 }
 
-impl MachineThreads {
+impl SystemThreads {
     /// Starts the WAL thread. Each pool except compaction gets one permit per CPU core.
     pub fn start() -> std::io::Result<Self> {
         let (log, jobs) = mpsc::channel::<Box<dyn FnOnce() + Send>>();
         std::thread::Builder::new().name("log".to_owned()).spawn(move || {
-            let _guard = LogThread;
+            let _guard = WalThreadGuard;
             jobs.iter().for_each(|job| job());
         })?;
         let count = std::thread::available_parallelism().map_or(2, usize::from);
         let pool = || Arc::new(Semaphore::new(count));
-        let merge = Arc::new(Semaphore::new(1));
-        let pools = Pools { work: pool(), seal: pool(), merge, snapshot: pool(), files: pool() };
-        Ok(Self { log: Mutex::new(log), count, pools, runtime: tokio::runtime::Handle::current() })
+        let compaction = Arc::new(Semaphore::new(1));
+        let pools = Pools { work: pool(), seal: pool(), compaction, snapshot: pool(), files: pool() };
+        Ok(Self { wal: Mutex::new(log), count, pools, runtime: tokio::runtime::Handle::current() })
     }
 
     fn run_in(&self, pool: &Arc<Semaphore>, work: Box<dyn FnOnce() + Send>) {
         let pool = Arc::clone(pool);
         self.runtime.spawn(async move {
-            let place = pool.acquire_owned().await.expect("the semaphore is never closed");
+            let permit = pool.acquire_owned().await.expect("the semaphore is never closed");
             let done = tokio::task::spawn_blocking(move || {
                 work();
-                drop(place);
+                drop(permit);
             });
-            ended(done).await;
+            log_if_panicked(done).await;
         });
     }
 }
 
 /// Waits for a job on a worker thread and logs if it panicked.
-async fn ended(work: JoinHandle<()>) {
+async fn log_if_panicked(work: JoinHandle<()>) {
     if let Err(error) = work.await {
         tracing::error!(%error, "a job on a worker thread panicked; its caller will get no response");
     }
 }
 
 /// Exits the process if the WAL thread panics, because the WAL handle is lost and the outcome of its last write is unknown.
-struct LogThread;
+struct WalThreadGuard;
 
-impl Drop for LogThread {
+impl Drop for WalThreadGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            MachineEnd.halt(End::Log, "the WAL thread panicked; restart the node to recover the durable state");
+            ProcessExit.halt(ExitReason::Wal, "the WAL thread panicked; restart the node to recover the durable state");
         }
     }
 }
 
-impl Blocking for MachineThreads {
+impl Blocking for SystemThreads {
     fn workers(&self) -> usize {
         self.count
     }
 
-    fn run(&self, lane: Lane, work: Box<dyn FnOnce() + Send>) {
-        match lane {
-            Lane::Log => {
-                let log = self.log.lock().expect("sending does not panic");
+    fn run(&self, kind: Pool, work: Box<dyn FnOnce() + Send>) {
+        match kind {
+            Pool::Wal => {
+                let log = self.wal.lock().expect("sending does not panic");
                 // The channel closes only if the WAL thread panicked, which exits the process.
                 let _ = log.send(work);
             }
-            Lane::Work => self.run_in(&self.pools.work, work),
-            Lane::Query => drop(self.runtime.spawn(ended(self.runtime.spawn_blocking(work)))),
-            Lane::Seal => self.run_in(&self.pools.seal, work),
-            Lane::Merge => self.run_in(&self.pools.merge, work),
-            Lane::Snapshot => self.run_in(&self.pools.snapshot, work),
-            Lane::Files => self.run_in(&self.pools.files, work),
+            Pool::Work => self.run_in(&self.pools.work, work),
+            Pool::Query => drop(self.runtime.spawn(log_if_panicked(self.runtime.spawn_blocking(work)))),
+            Pool::Seal => self.run_in(&self.pools.seal, work),
+            Pool::Compaction => self.run_in(&self.pools.compaction, work),
+            Pool::Snapshot => self.run_in(&self.pools.snapshot, work),
+            Pool::Files => self.run_in(&self.pools.files, work),
         }
     }
 }
@@ -132,14 +132,14 @@ impl PeerLink for NoPeers {
 
 /// Exits the process.
 #[derive(Debug)]
-pub struct MachineEnd;
+pub struct ProcessExit;
 
-impl Halt for MachineEnd {
-    fn halt(&self, end: End, why: &str) {
+impl Halt for ProcessExit {
+    fn halt(&self, end: ExitReason, why: &str) {
         tracing::error!(code = end as u8, error = why, "the node is exiting");
         eprintln!("millpond: {why}");
-        if end == End::Aside {
-            let error = start_again();
+        if end == ExitReason::StaleDataDir {
+            let error = exec_self();
             tracing::error!(%error, "the node cannot restart itself");
         }
         std::process::exit(i32::from(end as u8));
@@ -147,9 +147,9 @@ impl Halt for MachineEnd {
 }
 
 /// Replaces this process with a new one that has the same command line. Returns only on failure.
-fn start_again() -> std::io::Error {
-    let mut words = std::env::args_os();
-    let name = words.next().unwrap_or_default();
+fn exec_self() -> std::io::Error {
+    let mut args = std::env::args_os();
+    let name = args.next().unwrap_or_default();
     // This path refers to the running binary even if another version was installed since it started.
-    Command::new("/proc/self/exe").arg0(name).args(words).exec()
+    Command::new("/proc/self/exe").arg0(name).args(args).exec()
 }

@@ -61,9 +61,9 @@ fn filter(chosen: Option<&str>) -> Result<EnvFilter, TelemetryError> {
 fn report_panic(panic: &PanicHookInfo<'_>) {
     let payload = panic.payload();
     let text = payload.downcast_ref::<&str>().copied();
-    let said = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message");
+    let message = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message");
     let place = panic.location().map(ToString::to_string).unwrap_or_default();
-    tracing::error!(error = said, place, "a thread panicked");
+    tracing::error!(error = message, place, "a thread panicked");
 }
 
 #[cfg(test)]

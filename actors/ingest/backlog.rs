@@ -17,8 +17,8 @@ pub struct Backlog {
 
 /// A request's entry in the ingest queue, used to measure its queueing delay.
 #[derive(Clone, Debug)]
-pub struct Turn {
-    came: Instant,
+pub struct QueueTicket {
+    enqueued_at: Instant,
     backlog: Backlog,
 }
 
@@ -30,13 +30,13 @@ impl Default for Backlog {
 
 impl Backlog {
     /// Returns true if a new request would wait too long and should be rejected.
-    pub fn is_long(&self) -> bool {
+    pub fn is_overloaded(&self) -> bool {
         self.micros() < self.closed_until.load(Ordering::Relaxed)
     }
 
     /// Records that a request has entered the queue.
-    pub fn join(&self) -> Turn {
-        Turn { came: Instant::now(), backlog: self.clone() }
+    pub fn enqueue(&self) -> QueueTicket {
+        QueueTicket { enqueued_at: Instant::now(), backlog: self.clone() }
     }
 
     fn micros(&self) -> u64 {
@@ -44,10 +44,10 @@ impl Backlog {
     }
 }
 
-impl Turn {
+impl QueueTicket {
     /// Records that work on the request has started. If it waited too long, so have the requests behind it, and admission pauses briefly.
-    pub fn begins(&self) {
-        if self.came.elapsed() > limits::BACKLOG_MAX {
+    pub fn start(&self) {
+        if self.enqueued_at.elapsed() > limits::BACKLOG_MAX {
             let pause = u64::try_from(limits::BACKLOG_PAUSE.as_micros()).unwrap_or(u64::MAX);
             self.backlog.closed_until.fetch_max(self.backlog.micros().saturating_add(pause), Ordering::Relaxed);
         }
@@ -63,17 +63,17 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn admission_pauses_after_a_request_waits_too_long() {
         let backlog = Backlog::default();
-        let (first, second) = (backlog.join(), backlog.join());
+        let (first, second) = (backlog.enqueue(), backlog.enqueue());
         advance(limits::BACKLOG_MAX).await;
-        first.begins();
-        assert!(!backlog.is_long());
+        first.start();
+        assert!(!backlog.is_overloaded());
         advance(limits::BACKLOG_PAUSE).await;
-        second.begins();
-        assert!(backlog.is_long());
-        let third = backlog.join();
+        second.start();
+        assert!(backlog.is_overloaded());
+        let third = backlog.enqueue();
         advance(limits::BACKLOG_PAUSE).await;
-        assert!(!backlog.is_long());
-        third.begins();
-        assert!(!backlog.is_long(), "a short wait must not pause admission");
+        assert!(!backlog.is_overloaded());
+        third.start();
+        assert!(!backlog.is_overloaded(), "a short wait must not pause admission");
     }
 }

@@ -9,30 +9,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use millpond::block::l0::L0;
-use millpond::id::{Key, NodeId, Offset, ShardId};
+use millpond::block::l0::L0Batch;
+use millpond::id::{IdempotencyKey, NodeId, Offset, ShardId};
 use millpond::label::Labels;
 use millpond::limits;
-use millpond::protocol::{Fate, ProtocolError, RefusalReason, Refusals};
+use millpond::protocol::{BulkOutcome, ProtocolError, RejectionReason, RecordRejections};
 use millpond::routing::RequestKey;
-use millpond::shard::{self, Outcome, SubBatch};
+use millpond::shard::{self, SubBatchOutcome, SubBatch};
 use tokio::time::Instant;
 
-use super::lane::{Carried, Hitch, Lane};
-use super::prepare::{Items, Prepared};
-use super::{Beyond, Landing, Verdict};
+use super::shard_queue::{QueuedPart, RetryReason, ShardQueue};
+use super::prepare::{RequestItems, PreparedRequest};
+use super::{OverStreamLimit, IngestResult, IngestStatus};
 use crate::messages::append::AppendOutcome;
-use crate::site::memory::Charge;
+use crate::context::memory::MemoryReservation;
 
-/// An input to [`Dispatch`].
+/// An input to [`Dispatcher`].
 #[derive(Debug)]
 pub enum Event {
     /// A request was decoded, routed and encoded, or was rejected.
-    Prepared { request: u64, outcome: Result<Prepared, ProtocolError> },
+    Prepared { request: u64, outcome: Result<PreparedRequest, ProtocolError> },
     /// An in-flight entry completed.
-    Landed {
+    AppendCompleted {
         /// The in-flight id of the entry.
-        flight: u64,
+        entry_id: u64,
         outcome: AppendOutcome,
     },
     /// The periodic timer fired.
@@ -42,16 +42,16 @@ pub enum Event {
 /// An action for the actor to execute.
 #[derive(Debug)]
 pub(super) enum Effect {
-    /// Send an entry to its shard's leader, and report the outcome as [`Event::Landed`].
+    /// Send an entry to its shard's leader, and report the outcome as [`Event::AppendCompleted`].
     Send {
         /// The in-flight id to report the outcome under.
-        flight: u64,
+        entry_id: u64,
         shard: ShardId,
         to: NodeId,
         payload: Bytes,
     },
     /// Respond to the listener that is waiting for a request.
-    Answer { request: u64, landing: Landing },
+    Respond { request: u64, result: IngestResult },
     /// Count a duplicate part in the metrics.
     Duplicate,
 }
@@ -60,101 +60,101 @@ pub(super) enum Effect {
 pub const NOT_FORMED: &str = "the cluster has not formed yet; run `millpond status` to see which nodes are missing, then retry the whole request";
 
 /// This node's view of the cluster at the time of an event.
-pub(super) trait Surroundings {
+pub(super) trait DispatchClusterView {
     /// Returns the shard's leader, if known.
     fn leader(&self, shard: ShardId) -> Option<NodeId>;
     /// Returns true if every node supports entries that may be stored partially.
-    fn all_store_in_part(&self) -> bool;
+    fn supports_partial_batches(&self) -> bool;
     /// Returns true if the cluster has formed. Until then it has no shards.
     fn is_formed(&self) -> bool;
     /// Returns true if a majority of nodes, including this one, is connected, so that a leaderless shard can elect a leader.
-    fn hears_majority(&self) -> bool;
+    fn has_connected_majority(&self) -> bool;
 }
 
 /// The time and the cluster view while an event is handled.
 #[derive(Clone, Copy)]
-struct Scene<'s> {
+struct EventContext<'s> {
     now: Instant,
-    around: &'s dyn Surroundings,
+    cluster: &'s dyn DispatchClusterView,
 }
 
 /// The pending requests of one ingester, and the entries that carry their parts.
-pub(super) struct Dispatch {
+pub(super) struct Dispatcher {
     entry_bytes_max: usize,
     /// The maximum number of in-flight entries per shard.
     in_flight_max: usize,
-    requests: BTreeMap<u64, Request>,
-    lanes: BTreeMap<ShardId, Lane>,
-    flights: BTreeMap<u64, Flight>,
+    requests: BTreeMap<u64, PendingIngest>,
+    queues: BTreeMap<ShardId, ShardQueue>,
+    in_flight: BTreeMap<u64, InFlightEntry>,
     /// The last id assigned. Requests, in-flight entries and queued parts share this counter.
-    numbered: u64,
+    last_id: u64,
     effects: Vec<Effect>,
 }
 
 /// A request that has not been answered yet.
-struct Request {
+struct PendingIngest {
     since: Instant,
     /// The number of parts with no outcome yet.
     waiting: usize,
     accepted: usize,
     raw_bytes: usize,
-    refusals: Refusals,
-    items: Items,
-    beyond: Beyond,
+    refusals: RecordRejections,
+    items: RequestItems,
+    over_stream_limit: OverStreamLimit,
     /// The streams of parts that were rejected entirely. `refused_parts` holds the first such part for each key and shard.
     refused_streams: BTreeSet<Labels>,
-    refused_parts: BTreeMap<(Key, ShardId), u32>,
+    refused_parts: BTreeMap<(IdempotencyKey, ShardId), u32>,
     is_keyed_by_body: bool,
     /// Whether a shard already had a part that this request sent for the first time.
-    was_known: bool,
+    was_duplicate: bool,
     /// Whether valid records are stored even when other records are rejected.
-    in_part: bool,
+    allow_partial: bool,
     shards: BTreeSet<ShardId>,
-    failure: Option<Verdict>,
+    failure: Option<IngestStatus>,
     /// Memory reserved for the parts until the outcome is known.
-    charge: Option<Charge>,
+    reservation: Option<MemoryReservation>,
 }
 
 /// An entry that was sent and has no outcome yet.
-struct Flight {
+struct InFlightEntry {
     shard: ShardId,
     to: NodeId,
-    carried: Vec<Carried>,
+    parts: Vec<QueuedPart>,
 }
 
-impl Dispatch {
+impl Dispatcher {
     /// Creates an idle dispatcher. `in_flight_max` limits the in-flight entries per shard.
     pub(super) fn new(entry_bytes_max: usize, in_flight_max: usize) -> Self {
         Self {
             entry_bytes_max,
             in_flight_max,
             requests: BTreeMap::new(),
-            lanes: BTreeMap::new(),
-            flights: BTreeMap::new(),
-            numbered: 0,
+            queues: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
+            last_id: 0,
             effects: Vec::new(),
         }
     }
 
     /// Registers a request that is being prepared and returns its id.
-    pub(super) fn open(&mut self, now: Instant, in_part: bool) -> u64 {
-        let request = self.number();
-        let open = Request {
+    pub(super) fn open(&mut self, now: Instant, allow_partial: bool) -> u64 {
+        let request = self.next_id();
+        let open = PendingIngest {
             since: now,
             waiting: 0,
             accepted: 0,
             raw_bytes: 0,
-            refusals: Refusals::default(),
-            items: Items::default(),
-            beyond: Beyond::default(),
+            refusals: RecordRejections::default(),
+            items: RequestItems::default(),
+            over_stream_limit: OverStreamLimit::default(),
             refused_streams: BTreeSet::new(),
             refused_parts: BTreeMap::new(),
             is_keyed_by_body: false,
-            was_known: false,
-            in_part,
+            was_duplicate: false,
+            allow_partial,
             shards: BTreeSet::new(),
             failure: None,
-            charge: None,
+            reservation: None,
         };
         self.requests.insert(request, open);
         request
@@ -166,38 +166,38 @@ impl Dispatch {
     }
 
     /// Returns the shard and node that an entry was sent to, or `None` if it is no longer in flight.
-    pub(super) fn whereabouts(&self, flight: u64) -> Option<(ShardId, NodeId)> {
-        self.flights.get(&flight).map(|entry| (entry.shard, entry.to))
+    pub(super) fn destination(&self, entry_id: u64) -> Option<(ShardId, NodeId)> {
+        self.in_flight.get(&entry_id).map(|entry| (entry.shard, entry.to))
     }
 
     /// Handles an event and returns the effects to execute.
-    pub(super) fn handle(&mut self, now: Instant, around: &dyn Surroundings, event: Event) -> Vec<Effect> {
-        let scene = Scene { now, around };
+    pub(super) fn handle(&mut self, now: Instant, cluster: &dyn DispatchClusterView, event: Event) -> Vec<Effect> {
+        let context = EventContext { now, cluster };
         match event {
-            Event::Prepared { request, outcome } => self.prepared(scene, request, outcome),
-            Event::Landed { flight, outcome } => self.landed(scene, flight, outcome),
-            Event::Tick => self.tick(scene),
+            Event::Prepared { request, outcome } => self.on_prepared(context, request, outcome),
+            Event::AppendCompleted { entry_id, outcome } => self.on_append_completed(context, entry_id, outcome),
+            Event::Tick => self.tick(context),
         }
         std::mem::take(&mut self.effects)
     }
 
-    fn number(&mut self) -> u64 {
-        self.numbered += 1;
-        self.numbered
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
     }
 
-    fn prepared(&mut self, scene: Scene<'_>, request: u64, outcome: Result<Prepared, ProtocolError>) {
+    fn on_prepared(&mut self, context: EventContext<'_>, request: u64, outcome: Result<PreparedRequest, ProtocolError>) {
         let Some(open) = self.requests.get_mut(&request) else { return };
         let prepared = match outcome {
             Ok(prepared) => prepared,
             Err(error) => {
-                open.failure = Some(Verdict::Malformed(error));
-                self.answer(request);
+                open.failure = Some(IngestStatus::Malformed(error));
+                self.respond(request);
                 return;
             }
         };
         open.waiting = prepared.parts.len();
-        open.charge = Some(prepared.charge);
+        open.reservation = Some(prepared.reservation);
         open.accepted = prepared.accepted;
         open.raw_bytes = prepared.raw_bytes;
         open.refusals = prepared.refusals;
@@ -206,142 +206,142 @@ impl Dispatch {
         open.shards = prepared.parts.iter().map(|(shard, _)| *shard).collect();
         let shards = open.shards.clone();
         for (shard, part) in prepared.parts {
-            let place = self.number();
+            let sequence = self.next_id();
             // Only a command that allows partial storage carries the tenant's own limit. Tenant limits exist only at cluster versions that
             // support that command.
-            let in_part = part.streams_max.is_some();
-            self.lanes.entry(shard).or_default().put(Carried { place, request, part, in_part, is_resent: false });
+            let allow_partial = part.streams_max.is_some();
+            self.queues.entry(shard).or_default().put(QueuedPart { sequence, request, part, allow_partial, is_resent: false });
         }
         if shards.is_empty() {
-            self.answer(request);
+            self.respond(request);
         }
         for shard in shards {
-            self.pump(scene, shard);
+            self.send_ready(context, shard);
         }
     }
 
     /// Sends a shard's queued parts as long as its leader is known and it is below the in-flight limit.
-    fn pump(&mut self, scene: Scene<'_>, shard: ShardId) {
+    fn send_ready(&mut self, context: EventContext<'_>, shard: ShardId) {
         loop {
-            let Some(lane) = self.lanes.get_mut(&shard) else { return };
-            if lane.in_flight >= self.in_flight_max || !lane.is_ready(scene.now) {
+            let Some(queue) = self.queues.get_mut(&shard) else { return };
+            if queue.in_flight >= self.in_flight_max || !queue.is_ready(context.now) {
                 return;
             }
-            let Some(to) = scene.around.leader(shard) else {
-                lane.hold(scene.now, Hitch::NoLeader);
+            let Some(to) = context.cluster.leader(shard) else {
+                queue.back_off(context.now, RetryReason::NoLeader);
                 return;
             };
-            let (carried, payload) = lane.take_entry(self.entry_bytes_max);
-            lane.in_flight += 1;
-            let flight = self.number();
-            self.flights.insert(flight, Flight { shard, to, carried });
-            self.effects.push(Effect::Send { flight, shard, to, payload });
+            let (parts, payload) = queue.take_entry(self.entry_bytes_max);
+            queue.in_flight += 1;
+            let entry_id = self.next_id();
+            self.in_flight.insert(entry_id, InFlightEntry { shard, to, parts });
+            self.effects.push(Effect::Send { entry_id, shard, to, payload });
         }
     }
 
-    fn landed(&mut self, scene: Scene<'_>, flight: u64, outcome: AppendOutcome) {
-        let Some(Flight { shard, to, carried }) = self.flights.remove(&flight) else { return };
-        let lane = self.lanes.get_mut(&shard).expect("a shard queue outlives its in-flight entries");
-        lane.in_flight -= 1;
+    fn on_append_completed(&mut self, context: EventContext<'_>, entry_id: u64, outcome: AppendOutcome) {
+        let Some(InFlightEntry { shard, to, parts }) = self.in_flight.remove(&entry_id) else { return };
+        let queue = self.queues.get_mut(&shard).expect("a shard queue outlives its in-flight entries");
+        queue.in_flight -= 1;
         let verdicts = match outcome {
-            AppendOutcome::Applied(verdicts) if verdicts.len() == carried.len() => verdicts,
+            AppendOutcome::Applied(verdicts) if verdicts.len() == parts.len() => verdicts,
             AppendOutcome::NotLeader(_) => {
-                self.turned_away(scene, shard, to, carried);
+                self.on_not_leader(context, shard, to, parts);
                 return;
             }
             AppendOutcome::Applied(_) | AppendOutcome::Governed(_) | AppendOutcome::Unknown => {
-                let carried = carried.into_iter().map(|carried| Carried { is_resent: true, ..carried }).collect();
-                self.put_back(scene, shard, carried, Hitch::NoLeader);
+                let carried = parts.into_iter().map(|carried| QueuedPart { is_resent: true, ..carried }).collect();
+                self.requeue(context, shard, carried, RetryReason::NoLeader);
                 return;
             }
             AppendOutcome::Busy => {
-                self.put_back(scene, shard, carried, Hitch::Busy);
+                self.requeue(context, shard, parts, RetryReason::Busy);
                 return;
             }
         };
-        lane.trouble = None;
+        queue.backoff = None;
         let mut again = Vec::new();
-        for (carried, verdict) in carried.into_iter().zip(verdicts) {
-            again.extend(self.judged(scene, shard, carried, verdict.outcome));
+        for (carried, verdict) in parts.into_iter().zip(verdicts) {
+            again.extend(self.on_part_outcome(context, shard, carried, verdict.outcome));
         }
         if !again.is_empty() {
-            self.put_back(scene, shard, again, Hitch::NoLeader);
+            self.requeue(context, shard, again, RetryReason::NoLeader);
         }
-        self.pump(scene, shard);
+        self.send_ready(context, shard);
     }
 
     /// Handles the outcome of one part. Returns the part if it must be sent again.
-    fn judged(&mut self, scene: Scene<'_>, shard: ShardId, carried: Carried, outcome: Outcome) -> Option<Carried> {
+    fn on_part_outcome(&mut self, context: EventContext<'_>, shard: ShardId, carried: QueuedPart, outcome: SubBatchOutcome) -> Option<QueuedPart> {
         let request = carried.request;
         let failure = match outcome {
-            Outcome::Stored { .. } => None,
-            Outcome::Conflict if self.befalls_item(&carried, Fate::Known) => {
+            SubBatchOutcome::Stored { .. } => None,
+            SubBatchOutcome::Conflict if self.record_item_outcome(&carried, BulkOutcome::Duplicate) => {
                 self.effects.push(Effect::Duplicate);
                 None
             }
-            Outcome::TooManyStreams if self.befalls_item(&carried, Fate::Refused(RefusalReason::TooManyStreams)) => {
+            SubBatchOutcome::TooManyStreams if self.record_item_outcome(&carried, BulkOutcome::Refused(RejectionReason::TooManyStreams)) => {
                 None
             }
-            Outcome::Known { .. } | Outcome::KnownInPart { .. } => {
+            SubBatchOutcome::Known { .. } | SubBatchOutcome::KnownInPart { .. } => {
                 self.effects.push(Effect::Duplicate);
                 let open = self.requests.get_mut(&request)?;
-                open.was_known |= !carried.is_resent;
-                open.beyond.before |= matches!(outcome, Outcome::KnownInPart { .. });
+                open.was_duplicate |= !carried.is_resent;
+                open.over_stream_limit.on_earlier_attempt |= matches!(outcome, SubBatchOutcome::KnownInPart { .. });
                 open.failure_if_incomplete()
             }
-            Outcome::Gap => {
+            SubBatchOutcome::Gap => {
                 let (open, SubBatch { key, part, .. }) = (self.requests.get(&request)?, &carried.part);
                 if open.refused_parts.get(&(*key, shard)).is_none_or(|refused| refused > part) {
                     return Some(carried);
                 }
                 // The preceding part was rejected and will never be stored.
-                if open.in_part {
-                    let part = SubBatch { key: RequestKey::of_detached_part(*key, *part), part: 0, ..carried.part };
-                    return Some(Carried { part, ..carried });
+                if open.allow_partial {
+                    let part = SubBatch { key: RequestKey::for_detached_part(*key, *part), part: 0, ..carried.part };
+                    return Some(QueuedPart { part, ..carried });
                 }
-                Some(Verdict::TooManyStreams)
+                Some(IngestStatus::TooManyStreams)
             }
-            Outcome::TooManyStreams => {
-                let (open, batch) = (self.requests.get_mut(&request)?, L0::open(carried.part.batch.clone()).ok());
+            SubBatchOutcome::TooManyStreams => {
+                let (open, batch) = (self.requests.get_mut(&request)?, L0Batch::open(carried.part.batch.clone()).ok());
                 let has_others = batch.as_ref().is_none_or(|batch| batch.streams().len() > 1);
-                if open.in_part && has_others && !carried.in_part && scene.around.all_store_in_part() {
-                    return Some(Carried { in_part: true, ..carried });
+                if open.allow_partial && has_others && !carried.allow_partial && context.cluster.supports_partial_batches() {
+                    return Some(QueuedPart { allow_partial: true, ..carried });
                 }
                 open.refused_parts.entry((carried.part.key, shard)).or_insert(carried.part.part);
                 // Unless the shard checked each stream individually, some of them may be within the limit.
-                match batch.filter(|_| open.in_part && (carried.in_part || !has_others)) {
+                match batch.filter(|_| open.allow_partial && (carried.allow_partial || !has_others)) {
                     Some(batch) => {
                         open.refuse_whole(&batch);
                         None
                     }
-                    None => Some(Verdict::TooManyStreams),
+                    None => Some(IngestStatus::TooManyStreams),
                 }
             }
-            Outcome::StoredInPart { refused, .. } => {
-                let (open, batch) = (self.requests.get_mut(&request)?, L0::open(carried.part.batch.clone()).ok());
-                let streams = batch.as_ref().map(L0::streams).unwrap_or_default();
+            SubBatchOutcome::StoredInPart { refused, .. } => {
+                let (open, batch) = (self.requests.get_mut(&request)?, L0Batch::open(carried.part.batch.clone()).ok());
+                let streams = batch.as_ref().map(L0Batch::streams).unwrap_or_default();
                 let named = refused.named.iter().flatten().filter_map(|at| Some(&streams.get(*at as usize)?.labels));
                 open.accepted = open.accepted.saturating_sub(refused.rows as usize);
-                open.beyond.add(refused.rows as usize, refused.streams as usize, named);
+                open.over_stream_limit.add(refused.rows as usize, refused.streams as usize, named);
                 open.failure_if_incomplete()
             }
-            Outcome::Conflict => Some(Verdict::Conflict),
-            Outcome::Malformed => {
+            SubBatchOutcome::Conflict => Some(IngestStatus::Conflict),
+            SubBatchOutcome::Malformed => {
                 let why = "an entry was corrupted in transit; retry the whole request";
-                Some(Verdict::Unavailable(why))
+                Some(IngestStatus::Unavailable(why))
             }
         };
-        self.settle(request, failure);
+        self.complete_part(request, failure);
         None
     }
 
     /// If the part is a single item with its own key, records that only this item was not stored and returns true.
-    fn befalls_item(&mut self, carried: &Carried, fate: Fate) -> bool {
+    fn record_item_outcome(&mut self, carried: &QueuedPart, fate: BulkOutcome) -> bool {
         let Some(open) = self.requests.get_mut(&carried.request) else { return false };
         let Some(item) = open.items.keyed.get(&carried.part.body) else { return false };
-        open.items.list[*item].fate = fate;
+        open.items.list[*item].outcome = fate;
         open.accepted = open.accepted.saturating_sub(1);
-        if let Fate::Refused(reason) = fate {
+        if let BulkOutcome::Refused(reason) = fate {
             *open.refusals.counts.entry(reason).or_default() += 1;
         }
         true
@@ -349,85 +349,85 @@ impl Dispatch {
 
     /// Handles a not-leader response. If another leader is already known, retries there immediately. After a second failure in a row,
     /// retries after a delay.
-    fn turned_away(&mut self, scene: Scene<'_>, shard: ShardId, asked: NodeId, carried: Vec<Carried>) {
-        let elsewhere = scene.around.leader(shard).is_some_and(|leader| leader != asked);
-        let first = self.lanes.get(&shard).is_some_and(|lane| lane.trouble.is_none());
-        self.put_back(scene, shard, carried, Hitch::NoLeader);
+    fn on_not_leader(&mut self, context: EventContext<'_>, shard: ShardId, request: NodeId, carried: Vec<QueuedPart>) {
+        let elsewhere = context.cluster.leader(shard).is_some_and(|leader| leader != request);
+        let first = self.queues.get(&shard).is_some_and(|queue| queue.backoff.is_none());
+        self.requeue(context, shard, carried, RetryReason::NoLeader);
         if elsewhere && first {
-            self.lanes.entry(shard).or_default().go_on();
-            self.pump(scene, shard);
+            self.queues.entry(shard).or_default().cancel_backoff();
+            self.send_ready(context, shard);
         }
     }
 
     /// Requeues parts at their original positions, to be retried after a delay.
-    fn put_back(&mut self, scene: Scene<'_>, shard: ShardId, carried: Vec<Carried>, hitch: Hitch) {
-        let lane = self.lanes.get_mut(&shard).expect("a shard queue outlives its in-flight entries");
+    fn requeue(&mut self, context: EventContext<'_>, shard: ShardId, carried: Vec<QueuedPart>, reason: RetryReason) {
+        let queue = self.queues.get_mut(&shard).expect("a shard queue outlives its in-flight entries");
         for carried in carried {
             if self.requests.contains_key(&carried.request) {
-                lane.put(carried);
+                queue.put(carried);
             }
         }
-        lane.hold(scene.now, hitch);
+        queue.back_off(context.now, reason);
     }
 
     /// Records that one part has completed, and responds to the request if it was the last.
-    fn settle(&mut self, request: u64, failure: Option<Verdict>) {
+    fn complete_part(&mut self, request: u64, failure: Option<IngestStatus>) {
         let Some(open) = self.requests.get_mut(&request) else { return };
         open.waiting -= 1;
         open.failure = open.failure.take().or(failure);
         if open.waiting == 0 {
-            self.answer(request);
+            self.respond(request);
         }
     }
 
-    fn answer(&mut self, request: u64) {
+    fn respond(&mut self, request: u64) {
         let Some(mut open) = self.requests.remove(&request) else { return };
         for item in &mut open.items.list {
             if item.stream.take().is_some_and(|labels| open.refused_streams.contains(&labels)) {
-                item.fate = Fate::Refused(RefusalReason::TooManyStreams);
+                item.outcome = BulkOutcome::Refused(RejectionReason::TooManyStreams);
             }
         }
-        let landing = Landing {
-            verdict: open.failure.unwrap_or(Verdict::Stored),
+        let result = IngestResult {
+            status: open.failure.unwrap_or(IngestStatus::Stored),
             accepted: open.accepted,
             raw_bytes: open.raw_bytes,
             refusals: open.refusals,
             items: open.items.list,
-            beyond: open.beyond,
+            over_stream_limit: open.over_stream_limit,
             shards: open.shards.into_iter().collect(),
-            is_equal_body: open.is_keyed_by_body && open.was_known,
+            is_duplicate_body: open.is_keyed_by_body && open.was_duplicate,
         };
-        self.effects.push(Effect::Answer { request, landing });
+        self.effects.push(Effect::Respond { request, result });
     }
 
     /// Fails expired requests and retries shards whose leader may have changed.
-    fn tick(&mut self, scene: Scene<'_>) {
-        for (request, verdict) in self.late(scene) {
+    fn tick(&mut self, context: EventContext<'_>) {
+        for (request, verdict) in self.expired_requests(context) {
             self.requests.get_mut(&request).expect("an expired request is pending").failure = Some(verdict);
-            self.answer(request);
-            self.lanes.values_mut().for_each(|lane| lane.forget(request));
+            self.respond(request);
+            self.queues.values_mut().for_each(|queue| queue.remove_request(request));
         }
-        self.leave_deposed_leaders(scene);
-        for shard in self.lanes.keys().copied().collect::<Vec<_>>() {
-            self.pump(scene, shard);
+        self.resend_from_deposed_leaders(context);
+        for shard in self.queues.keys().copied().collect::<Vec<_>>() {
+            self.send_ready(context, shard);
         }
     }
 
     /// Returns the expired requests, each with the status to respond with.
-    fn late(&self, Scene { now, around }: Scene<'_>) -> Vec<(u64, Verdict)> {
-        let stuck: BTreeMap<ShardId, Hitch> =
-            self.lanes.iter().filter_map(|(shard, lane)| Some((*shard, lane.stuck(now)?))).collect();
+    fn expired_requests(&self, EventContext { now, cluster }: EventContext<'_>) -> Vec<(u64, IngestStatus)> {
+        let stuck: BTreeMap<ShardId, RetryReason> =
+            self.queues.iter().filter_map(|(shard, queue)| Some((*shard, queue.stall_reason(now)?))).collect();
         // Many clients drop rejected data, so keep the request as long as a new leader can be elected.
-        let may_pass = |hitch: &Hitch| *hitch == Hitch::NoLeader && around.is_formed() && around.hears_majority();
-        let late = |(request, open): (&u64, &Request)| {
+        let is_transient = |reason: &RetryReason| *reason == RetryReason::NoLeader && cluster.is_formed() && cluster.has_connected_majority();
+        let late = |(request, open): (&u64, &PendingIngest)| {
             let age = now - open.since;
-            let hitch = open.shards.iter().find_map(|shard| stuck.get(shard));
-            let patience =
-                if hitch.is_some_and(may_pass) { limits::INGEST_DEADLINE } else { limits::UNAVAILABLE_AFTER };
-            match hitch.filter(|_| age >= patience) {
-                Some(_) if !around.is_formed() => Some((*request, Verdict::Unavailable(NOT_FORMED))),
-                Some(hitch) => Some((*request, Verdict::Unavailable(hitch.why()))),
-                None => (age >= limits::INGEST_DEADLINE).then_some((*request, Verdict::TimedOut)),
+            let reason = open.shards.iter().find_map(|shard| stuck.get(shard));
+            let timeout =
+                if reason.is_some_and(is_transient) { limits::INGEST_DEADLINE } else { limits::UNAVAILABLE_AFTER };
+            match reason.filter(|_| age >= timeout) {
+                Some(_) if !cluster.is_formed() => Some((*request, IngestStatus::Unavailable(NOT_FORMED))),
+                Some(reason) => Some((*request, IngestStatus::Unavailable(reason.message()))),
+                None => (age >= limits::INGEST_DEADLINE).then_some((*request, IngestStatus::TimedOut)),
             }
         };
         self.requests.iter().filter_map(late).collect()
@@ -435,38 +435,38 @@ impl Dispatch {
 
     /// Resends entries that are in flight to a deposed leader, without waiting for its response. It may be dead, and if it did store the
     /// parts, the shard deduplicates them.
-    fn leave_deposed_leaders(&mut self, scene: Scene<'_>) {
-        let deposed = |entry: &Flight| scene.around.leader(entry.shard).is_some_and(|leader| leader != entry.to);
-        let left = self.flights.iter().filter(|(_, entry)| deposed(entry));
-        for (flight, outcome) in left.map(|(flight, left)| (*flight, left.outcome())).collect::<Vec<_>>() {
-            self.landed(scene, flight, outcome);
+    fn resend_from_deposed_leaders(&mut self, context: EventContext<'_>) {
+        let deposed = |entry: &InFlightEntry| context.cluster.leader(entry.shard).is_some_and(|leader| leader != entry.to);
+        let left = self.in_flight.iter().filter(|(_, entry)| deposed(entry));
+        for (entry_id, outcome) in left.map(|(entry_id, left)| (*entry_id, left.outcome())).collect::<Vec<_>>() {
+            self.on_append_completed(context, entry_id, outcome);
         }
     }
 }
 
-impl Request {
+impl PendingIngest {
     /// Fails an all-or-nothing request if any stream was rejected, although its other records may have been stored.
-    fn failure_if_incomplete(&self) -> Option<Verdict> {
-        (!self.in_part && !self.beyond.is_empty()).then_some(Verdict::TooManyStreams)
+    fn failure_if_incomplete(&self) -> Option<IngestStatus> {
+        (!self.allow_partial && !self.over_stream_limit.is_empty()).then_some(IngestStatus::TooManyStreams)
     }
 
     /// Records that all streams of a part exceed the tenant's stream limit. Other parts are unaffected.
-    fn refuse_whole(&mut self, batch: &L0) {
+    fn refuse_whole(&mut self, batch: &L0Batch) {
         let labels = batch.streams().iter().map(|stream| &stream.labels);
         let new: Vec<&Labels> = labels.filter(|labels| self.refused_streams.insert((*labels).clone())).collect();
         self.accepted = self.accepted.saturating_sub(batch.len() as usize);
-        self.beyond.add(batch.len() as usize, new.len(), new.into_iter());
+        self.over_stream_limit.add(batch.len() as usize, new.len(), new.into_iter());
     }
 }
 
-impl Flight {
+impl InFlightEntry {
     /// Returns the outcome to assume for an entry whose leader was deposed.
     fn outcome(&self) -> AppendOutcome {
         if millpond::mutant!(DeposedLeaderTrusted) {
-            let known = Outcome::Known { first: Offset(0) };
+            let known = SubBatchOutcome::Known { first: Offset(0) };
             let verdict =
-                |Carried { part, .. }: &Carried| shard::Verdict { key: part.key, part: part.part, outcome: known };
-            return AppendOutcome::Applied(self.carried.iter().map(verdict).collect());
+                |QueuedPart { part, .. }: &QueuedPart| shard::SubBatchResult { key: part.key, part: part.part, outcome: known };
+            return AppendOutcome::Applied(self.parts.iter().map(verdict).collect());
         }
         AppendOutcome::Unknown
     }

@@ -8,29 +8,29 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use millpond::id::{Level, NodeId, ShardId};
+use millpond::id::{ClusterVersion, NodeId, ShardId};
 use millpond::limits;
-use millpond::protocol::{Acceptance, ProtocolError};
-use millpond::retention::Policy;
+use millpond::protocol::{TimestampBounds, ProtocolError};
+use millpond::retention::RetentionPolicy;
 use ractor::RpcReplyPort;
 use tokio::time::Instant;
 
-use super::dispatch::{Dispatch, Effect, Event, Surroundings};
-use super::{Content, Landing, Submission};
-use crate::board::{Board, LEADER_POLL, SharedTime};
-use crate::env::{Env, Lane};
+use super::dispatch::{Dispatcher, Effect, Event, DispatchClusterView};
+use super::{SubmissionContent, IngestResult, Submission};
+use crate::state::{NodeState, LEADER_POLL, TimeBounds};
+use crate::env::{Env, Pool};
 use crate::ingest::metrics::IngestMetrics;
-use crate::ingest::prepare::{Rules, prepare};
+use crate::ingest::prepare::{SplitOptions, prepare};
 use crate::links::{Links, Method};
 use crate::messages::ReplicaMessage;
 use crate::messages::append::{AppendOutcome, AppendReply};
-use crate::supervision::{Actor, ActorError, Own};
+use crate::supervision::{Actor, ActorError, SelfRef};
 
 pub enum IngesterMessage {
     /// Submits a request.
-    Submit { submission: Submission, reply: RpcReplyPort<Landing> },
+    Submit { submission: Submission, reply: RpcReplyPort<IngestResult> },
     /// Passes an event to the dispatcher.
-    Happened(Event),
+    Event(Event),
 }
 
 /// The ingester actor.
@@ -39,38 +39,38 @@ pub struct Ingester;
 
 pub struct IngesterArguments {
     /// The retention policy. Records that are already past retention are rejected.
-    pub retention: Arc<Policy>,
+    pub retention: Arc<RetentionPolicy>,
     /// How streams are routed to shards.
-    pub strategy: millpond::routing::Strategy,
-    pub board: Board,
+    pub strategy: millpond::routing::RoutingStrategy,
+    pub node_state: NodeState,
     pub links: Links,
     pub env: Env,
     pub metrics: Arc<IngestMetrics>,
 }
 
 pub struct IngesterState {
-    myself: Own<IngesterMessage>,
+    myself: SelfRef<IngesterMessage>,
     arguments: IngesterArguments,
-    dispatch: Dispatch,
+    dispatch: Dispatcher,
     /// Reply ports by request id.
-    replies: BTreeMap<u64, RpcReplyPort<Landing>>,
+    replies: BTreeMap<u64, RpcReplyPort<IngestResult>>,
     ticking: bool,
 }
 
-impl Surroundings for Board {
+impl DispatchClusterView for NodeState {
     fn leader(&self, shard: ShardId) -> Option<NodeId> {
         self.shards().leader(shard)
     }
 
-    fn all_store_in_part(&self) -> bool {
-        self.cluster().version() >= Level::PARTS
+    fn supports_partial_batches(&self) -> bool {
+        self.cluster().version() >= ClusterVersion::PARTIAL_BATCHES
     }
 
     fn is_formed(&self) -> bool {
-        self.cluster().borrow().identity().is_some()
+        self.cluster().borrow().id().is_some()
     }
 
-    fn hears_majority(&self) -> bool {
+    fn has_connected_majority(&self) -> bool {
         2 * self.peers().supported_versions().len() > self.cluster().borrow().members().len()
     }
 }
@@ -82,62 +82,62 @@ impl Actor for Ingester {
 
     async fn pre_start(
         &self,
-        myself: &Own<IngesterMessage>,
+        myself: &SelfRef<IngesterMessage>,
         arguments: IngesterArguments,
     ) -> Result<IngesterState, ActorError> {
         let knobs = &arguments.env.knobs;
-        let dispatch = Dispatch::new(knobs.entry_bytes_max, knobs.entries_in_flight_max);
+        let dispatch = Dispatcher::new(knobs.entry_bytes_max, knobs.entries_in_flight_max);
         Ok(IngesterState { myself: myself.clone(), arguments, dispatch, replies: BTreeMap::new(), ticking: false })
     }
 
     async fn handle(
         &self,
-        _: &Own<IngesterMessage>,
+        _: &SelfRef<IngesterMessage>,
         message: IngesterMessage,
         state: &mut IngesterState,
     ) -> Result<(), ActorError> {
         match message {
             IngesterMessage::Submit { submission, reply } => state.submit(submission, reply),
-            IngesterMessage::Happened(event @ Event::Prepared { .. }) => state.advance(event),
-            IngesterMessage::Happened(Event::Landed { flight, outcome }) => state.landed(flight, outcome),
-            IngesterMessage::Happened(Event::Tick) => state.tick(),
+            IngesterMessage::Event(event @ Event::Prepared { .. }) => state.advance(event),
+            IngesterMessage::Event(Event::AppendCompleted { entry_id, outcome }) => state.on_append_completed(entry_id, outcome),
+            IngesterMessage::Event(Event::Tick) => state.tick(),
         }
         Ok(())
     }
 }
 
 impl IngesterState {
-    fn submit(&mut self, submission: Submission, reply: RpcReplyPort<Landing>) {
-        let request = self.dispatch.open(Instant::now(), submission.may_be_stored_in_part());
+    fn submit(&mut self, submission: Submission, reply: RpcReplyPort<IngestResult>) {
+        let request = self.dispatch.open(Instant::now(), submission.allows_partial());
         self.replies.insert(request, reply);
         let (env, address) = (self.arguments.env.clone(), self.myself.clone());
-        let (strategy, shards) = (self.arguments.strategy, self.arguments.board.shards().count());
+        let (strategy, shards) = (self.arguments.strategy, self.arguments.node_state.shards().count());
         let tenant = match &submission.content {
-            Content::Sent { tenant, .. } => Some(Arc::clone(tenant)),
-            Content::Restored { .. } => None,
+            SubmissionContent::Client { tenant, .. } => Some(Arc::clone(tenant)),
+            SubmissionContent::Restored { .. } => None,
         };
-        let bounds = tenant.as_ref().map(|tenant| self.arguments.board.tenants().limits(tenant)).unwrap_or_default();
+        let bounds = tenant.as_ref().map(|tenant| self.arguments.node_state.tenants().limits(tenant)).unwrap_or_default();
         let streams_max = bounds.streams.map(|most| u32::try_from(most).unwrap_or(u32::MAX));
-        let rules = Rules { shards, strategy, part_bytes_max: env.knobs.part_bytes_max, streams_max };
-        let (now, draw) = (env.clock.now(), env.random.draw());
+        let rules = SplitOptions { shards, strategy, part_bytes_max: env.knobs.part_bytes_max, streams_max };
+        let (now, nonce) = (env.clock.now(), env.random.next_u64());
         // Use the time agreed with the peers, so that a wrong local clock neither rejects nor timestamps records.
-        let mut time = self.arguments.board.time().bounds(now);
+        let mut time = self.arguments.node_state.time().bounds(now);
         if millpond::mutant!(OwnClockTrusted) {
-            time = SharedTime { earliest: now, latest: now };
+            time = TimeBounds { earliest: now, latest: now };
         }
-        let SharedTime { earliest, latest } = time;
-        let oldest = self.arguments.retention.oldest(earliest).max(bounds.oldest(earliest));
-        let acceptance = Acceptance { now: now.clamp(earliest, latest), latest, oldest };
+        let TimeBounds { earliest, latest } = time;
+        let oldest = self.arguments.retention.oldest(earliest).max(bounds.retention_cutoff(earliest));
+        let acceptance = TimestampBounds { now: now.clamp(earliest, latest), latest, oldest };
         self.keep_ticking();
         let is_small = submission.is_small();
-        let board = self.arguments.board.clone();
+        let node_state = self.arguments.node_state.clone();
         let prepare = move || {
-            let prepared = prepare(submission, &acceptance, &rules, draw)?;
+            let prepared = prepare(submission, &acceptance, &rules, nonce)?;
             // A request that stores nothing does not count against the tenant's rate limit.
             let bytes = if prepared.parts.is_empty() { 0 } else { prepared.raw_bytes as u64 };
-            match tenant.map_or(Ok(()), |tenant| board.tenants().admit(&tenant, bytes)) {
+            match tenant.map_or(Ok(()), |tenant| node_state.tenants().admit(&tenant, bytes)) {
                 Ok(()) => Ok(prepared),
-                Err(wait) => Err(ProtocolError::TooFast { seconds: wait.as_secs() + 1 }),
+                Err(wait) => Err(ProtocolError::RateLimited { seconds: wait.as_secs() + 1 }),
             }
         };
         if is_small {
@@ -148,20 +148,20 @@ impl IngesterState {
         let work = move || {
             let outcome = prepare();
             // If the ingester has stopped, its pending requests have already failed.
-            let _ = address.cast(IngesterMessage::Happened(Event::Prepared { request, outcome }));
+            let _ = address.cast(IngesterMessage::Event(Event::Prepared { request, outcome }));
         };
-        env.blocking.run(Lane::Work, Box::new(work));
+        env.blocking.run(Pool::Work, Box::new(work));
     }
 
     /// Passes an event to the dispatcher and executes the resulting effects.
     fn advance(&mut self, event: Event) {
-        for effect in self.dispatch.handle(Instant::now(), &self.arguments.board, event) {
+        for effect in self.dispatch.handle(Instant::now(), &self.arguments.node_state, event) {
             match effect {
-                Effect::Send { flight, shard, to, payload } => self.send(flight, shard, to, payload),
-                Effect::Answer { request, landing } => {
+                Effect::Send { entry_id, shard, to, payload } => self.send(entry_id, shard, to, payload),
+                Effect::Respond { request, result } => {
                     if let Some(reply) = self.replies.remove(&request) {
                         // The client may have disconnected.
-                        let _ = reply.send(landing);
+                        let _ = reply.send(result);
                     }
                 }
                 Effect::Duplicate => {
@@ -172,14 +172,14 @@ impl IngesterState {
         }
     }
 
-    fn send(&self, flight: u64, shard: ShardId, leader: NodeId, payload: Bytes) {
+    fn send(&self, entry_id: u64, shard: ShardId, leader: NodeId, payload: Bytes) {
         let address = self.myself.clone();
-        if leader == self.arguments.board.node {
+        if leader == self.arguments.node_state.node {
             // The reply reports an outcome even if it is dropped unsent. If the ingester has stopped, its clients retry.
             let reply = AppendReply::new(move |outcome| {
-                drop(address.cast(IngesterMessage::Happened(Event::Landed { flight, outcome })))
+                drop(address.cast(IngesterMessage::Event(Event::AppendCompleted { entry_id, outcome })))
             });
-            if let Some(replica) = self.arguments.board.shards().replica(shard) {
+            if let Some(replica) = self.arguments.node_state.shards().replica(shard) {
                 let _ = replica.cast(ReplicaMessage::Append { payload, reply });
             }
             return;
@@ -194,17 +194,17 @@ impl IngesterState {
                 Err(error) if error.is_certainly_unsent() => AppendOutcome::NotLeader(None),
                 Err(_) => AppendOutcome::Unknown,
             };
-            let _ = address.cast(IngesterMessage::Happened(Event::Landed { flight, outcome }));
+            let _ = address.cast(IngesterMessage::Event(Event::AppendCompleted { entry_id, outcome }));
         });
     }
 
-    fn landed(&mut self, flight: u64, outcome: AppendOutcome) {
+    fn on_append_completed(&mut self, entry_id: u64, outcome: AppendOutcome) {
         if let AppendOutcome::NotLeader(Some(leader)) = outcome
-            && let Some((shard, asked)) = self.dispatch.whereabouts(flight)
+            && let Some((shard, request)) = self.dispatch.destination(entry_id)
         {
-            self.arguments.board.shards().set_leader_hint(shard, asked, leader);
+            self.arguments.node_state.shards().set_leader_hint(shard, request, leader);
         }
-        self.advance(Event::Landed { flight, outcome });
+        self.advance(Event::AppendCompleted { entry_id, outcome });
     }
 
     fn keep_ticking(&mut self) {
@@ -212,7 +212,7 @@ impl IngesterState {
             return;
         }
         self.ticking = true;
-        drop(self.myself.cast_after(LEADER_POLL, IngesterMessage::Happened(Event::Tick)));
+        drop(self.myself.cast_after(LEADER_POLL, IngesterMessage::Event(Event::Tick)));
     }
 
     fn tick(&mut self) {

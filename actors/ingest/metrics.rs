@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use millpond_api::status::RefusedReport;
+use millpond_api::status::RejectedRecordsReport;
 use prometheus_client::metrics::counter::Counter;
 use tokio::time::Instant;
 
@@ -101,9 +101,9 @@ impl IngestMetrics {
     }
 
     /// Returns all refusals since the node started.
-    pub fn refusals(&self) -> Vec<RefusedReport> {
+    pub fn refusals(&self) -> Vec<RejectedRecordsReport> {
         let refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
-        let report = |(&(protocol, reason), &(records, last)): (&RefusalCause, &(u64, Instant))| RefusedReport {
+        let report = |(&(protocol, reason), &(records, last)): (&RefusalCause, &(u64, Instant))| RejectedRecordsReport {
             protocol: protocol.to_owned(),
             reason: reason.to_owned(),
             records,

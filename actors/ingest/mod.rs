@@ -6,7 +6,7 @@
 mod backlog;
 mod dispatch;
 pub mod ingester;
-mod lane;
+mod shard_queue;
 pub mod metrics;
 pub mod prepare;
 
@@ -16,69 +16,69 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::id::{Key, ShardId};
+use millpond::id::{IdempotencyKey, ShardId};
 use millpond::label::Labels;
 use millpond::limits;
-use millpond::protocol::{BodyKind, Encoding, Item, Preset, ProtocolError, RefusalReason, Refusals};
+use millpond::protocol::{BodyKind, ContentEncoding, BulkItem, DecodeOptions, ProtocolError, RejectionReason, RecordRejections};
 use ractor::concurrency::oneshot;
 
-pub use self::backlog::{Backlog, Turn};
+pub use self::backlog::{Backlog, QueueTicket};
 pub use self::dispatch::NOT_FORMED;
-use crate::board::Board;
+use crate::state::NodeState;
 use crate::ingest::ingester::IngesterMessage;
-use crate::site::memory::{Account, Charge};
+use crate::context::memory::{MemoryPool, MemoryReservation};
 use crate::supervision::Address;
 
 /// An ingest request, before decoding.
 #[derive(Debug)]
 pub struct Submission {
-    pub content: Content,
+    pub content: SubmissionContent,
     /// The body as received, possibly compressed.
     pub body: Bytes,
     /// Memory reserved for the request until its outcome is known.
-    pub charge: Charge,
+    pub reservation: MemoryReservation,
     /// Measures how long the request waits for a worker.
-    pub turn: Turn,
+    pub ticket: QueueTicket,
 }
 
 impl Submission {
     /// Returns true if valid records are stored even when other records are rejected.
-    pub fn may_be_stored_in_part(&self) -> bool {
-        matches!(self.content, Content::Sent { partial: true, .. })
+    pub fn allows_partial(&self) -> bool {
+        matches!(self.content, SubmissionContent::Client { partial: true, .. })
     }
 
     /// Returns true if preparing the request inline is faster than handing it to a worker thread.
     pub fn is_small(&self) -> bool {
         // Snappy is fast and has a lower maximum compression ratio than the other encodings.
-        let is_cheap = matches!(self.content, Content::Sent { encoding: Encoding::Identity | Encoding::Snappy, .. });
+        let is_cheap = matches!(self.content, SubmissionContent::Client { encoding: ContentEncoding::Identity | ContentEncoding::Snappy, .. });
         is_cheap && self.body.len() <= limits::SMALL_REQUEST_BYTES
     }
 }
 
 /// The source and format of a request body.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Content {
+pub enum SubmissionContent {
     /// Records from a client, which must be validated.
-    Sent {
+    Client {
         tenant: Arc<str>,
         kind: BodyKind,
-        encoding: Encoding,
-        retries: Retries,
+        encoding: ContentEncoding,
+        retries: RetryDetection,
         /// Whether valid lines are stored even when other lines are rejected.
         partial: bool,
         /// Settings that apply to all records, given outside the body.
-        preset: Preset,
+        preset: DecodeOptions,
     },
     /// Records from a backup (see `millpond::backup::replay`). They were validated when they were first stored.
     Restored {
         /// The idempotency key.
-        key: Key,
+        key: IdempotencyKey,
     },
 }
 
 /// How retries of a request are detected. By default, an identical body counts as a retry if all of its records have timestamps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Retries {
+pub struct RetryDetection {
     /// The client's idempotency key, if any.
     pub key: Option<String>,
     /// Whether an identical body without a key counts as a new request.
@@ -86,10 +86,10 @@ pub struct Retries {
     /// Distinguishes identical chunks of one upload. 0 if the request is not chunked.
     pub position: u64,
     /// Random bits for the key of a request that has no other key. Set by callers that resubmit the request themselves.
-    pub draw: Option<u64>,
+    pub nonce: Option<u64>,
 }
 
-impl Retries {
+impl RetryDetection {
     /// Detects retries by the given idempotency key.
     pub fn by_key(key: String) -> Self {
         Self { key: Some(key), ..Self::default() }
@@ -98,84 +98,84 @@ impl Retries {
 
 /// The result of an ingest request.
 #[derive(Debug)]
-pub struct Landing {
+pub struct IngestResult {
     /// The combined outcome of the request's parts. It is a failure if any part failed.
-    pub verdict: Verdict,
+    pub status: IngestStatus,
     /// The number of records stored, including those already stored under the same key.
     pub accepted: usize,
     /// The size of the accepted lines and the metadata sent with them.
     pub raw_bytes: usize,
     /// Lines that were rejected individually.
-    pub refusals: Refusals,
+    pub refusals: RecordRejections,
     /// Records rejected because of the tenant's stream limit.
-    pub beyond: Beyond,
+    pub over_stream_limit: OverStreamLimit,
     /// The shards that the request was routed to, in ascending order.
     pub shards: Vec<ShardId>,
     /// The outcome of each record, for protocols that respond per item.
-    pub items: Vec<Item>,
+    pub items: Vec<BulkItem>,
     /// Whether the request had no key and was treated as a retry because an identical body was already stored.
-    pub is_equal_body: bool,
+    pub is_duplicate_body: bool,
 }
 
-impl Landing {
+impl IngestResult {
     /// Creates a result with no records.
-    pub fn of(verdict: Verdict) -> Self {
-        let (refusals, beyond, shards, items) = Default::default();
-        Self { verdict, accepted: 0, raw_bytes: 0, refusals, beyond, shards, items, is_equal_body: false }
+    pub fn empty(status: IngestStatus) -> Self {
+        let (refusals, over_stream_limit, shards, items) = Default::default();
+        Self { status, accepted: 0, raw_bytes: 0, refusals, over_stream_limit, shards, items, is_duplicate_body: false }
     }
 
     /// Returns true if every record was stored, except those already past retention.
     pub fn is_complete(&self) -> bool {
-        self.beyond.is_empty() && self.refusals.counts.keys().all(|reason| *reason == RefusalReason::TimestampTooOld)
+        self.over_stream_limit.is_empty() && self.refusals.counts.keys().all(|reason| *reason == RejectionReason::TimestampTooOld)
     }
 
     /// Adds the result of the next chunk of the same request.
     pub fn add(&mut self, piece: Self) {
-        self.refusals.append(piece.refusals, self.accepted + self.refusals.total() + self.beyond.records);
+        self.refusals.append(piece.refusals, self.accepted + self.refusals.total() + self.over_stream_limit.records);
         self.accepted += piece.accepted;
         self.raw_bytes += piece.raw_bytes;
-        self.beyond.records += piece.beyond.records;
-        self.beyond.streams += piece.beyond.streams;
+        self.over_stream_limit.records += piece.over_stream_limit.records;
+        self.over_stream_limit.streams += piece.over_stream_limit.streams;
     }
 
     /// Describes the rejected records of a partially stored request. Returns `None` if no record was rejected.
-    pub fn refused(&self) -> Option<String> {
+    pub fn rejection_message(&self) -> Option<String> {
         let refusals = if self.refusals.is_empty() { String::new() } else { self.refusals.to_string() };
-        let words = || format!("{} records stored, {refusals}{}", self.accepted, self.beyond).trim_end().to_owned();
-        (!self.refusals.is_empty() || !self.beyond.is_empty()).then(words)
+        let message = || format!("{} records stored, {refusals}{}", self.accepted, self.over_stream_limit).trim_end().to_owned();
+        (!self.refusals.is_empty() || !self.over_stream_limit.is_empty()).then(message)
     }
 }
 
 /// The records of a partially stored request that were rejected because of the tenant's stream limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Beyond {
+pub struct OverStreamLimit {
     pub records: usize,
     pub streams: usize,
     /// The first few rejected streams, in LogQL syntax.
-    pub named: Vec<String>,
+    pub examples: Vec<String>,
     /// Whether an earlier attempt stored this request and rejected some records. Shards do not remember which.
-    pub before: bool,
+    pub on_earlier_attempt: bool,
 }
 
-impl Beyond {
+impl OverStreamLimit {
     /// Returns true if nothing was rejected.
     pub fn is_empty(&self) -> bool {
-        self.records == 0 && !self.before
+        self.records == 0 && !self.on_earlier_attempt
     }
 
     /// Adds rejected records and streams. `named` yields the labels of those streams that are known.
     fn add<'l>(&mut self, records: usize, streams: usize, named: impl Iterator<Item = &'l Labels>) {
         self.records += records;
         self.streams += streams;
-        let room = limits::REFUSALS_NAMED_MAX.saturating_sub(self.named.len());
-        self.named.extend(named.take(room).map(Labels::to_string));
+        let remaining = limits::REFUSALS_LISTED_MAX.saturating_sub(self.examples.len());
+        self.examples.extend(named.take(remaining).map(Labels::to_string));
     }
 }
 
-impl fmt::Display for Beyond {
+impl fmt::Display for OverStreamLimit {
     /// Writes the reason, then one line per listed stream.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.before {
+        if self.on_earlier_attempt {
             writeln!(
                 f,
                 "this request was already stored, except for the records of streams over the tenant's stream limit"
@@ -186,14 +186,14 @@ impl fmt::Display for Beyond {
         }
         let (records, streams) = (self.records, self.streams);
         writeln!(f, "{records} records of {streams} new streams refused: {TOO_MANY_STREAMS}")?;
-        self.named.iter().try_for_each(|stream| writeln!(f, "{stream}"))?;
-        if self.streams > self.named.len() { writeln!(f, "and others") } else { Ok(()) }
+        self.examples.iter().try_for_each(|stream| writeln!(f, "{stream}"))?;
+        if self.streams > self.examples.len() { writeln!(f, "and others") } else { Ok(()) }
     }
 }
 
 /// The outcome of an ingest request, ordered from best to worst.
 #[derive(Debug)]
-pub enum Verdict {
+pub enum IngestStatus {
     /// All accepted records are durable on a majority of replicas.
     Stored,
     /// The body could not be decoded or had no valid records. Nothing was stored.
@@ -211,12 +211,12 @@ pub enum Verdict {
 
 /// Admits ingest requests and routes them to an ingester. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Gate {
-    memory: Account,
+pub struct IngestAdmission {
+    memory: MemoryPool,
     ingesters: Arc<[Address<IngesterMessage>]>,
     next: Arc<AtomicUsize>,
     backlog: Backlog,
-    board: Board,
+    node_state: NodeState,
 }
 
 /// The error message for records that would exceed the stream limit.
@@ -224,13 +224,13 @@ pub const TOO_MANY_STREAMS: &str =
     "the tenant would exceed its limit of streams per shard; use fewer label values, or see `millpond tenant list`";
 
 /// The error message for a request that does not fit in the request memory pool.
-pub const NO_ROOM: &str = "too many bytes are waiting to be replicated; slow down";
+pub const REQUEST_MEMORY_FULL: &str = "too many bytes are waiting to be replicated; slow down";
 
-impl Gate {
+impl IngestAdmission {
     /// Routes to `ingesters` and reserves request memory from `memory`.
-    pub fn new(memory: Account, ingesters: Vec<Address<IngesterMessage>>, board: Board) -> Self {
+    pub fn new(memory: MemoryPool, ingesters: Vec<Address<IngesterMessage>>, node_state: NodeState) -> Self {
         assert!(!ingesters.is_empty(), "at least one ingester is required");
-        Self { memory, ingesters: ingesters.into(), next: Arc::default(), backlog: Backlog::default(), board }
+        Self { memory, ingesters: ingesters.into(), next: Arc::default(), backlog: Backlog::default(), node_state }
     }
 
     /// Returns the addresses of the ingesters, for their supervisor.
@@ -241,46 +241,46 @@ impl Gate {
     /// Admits a request that declares a body of `announced` bytes, or returns the reason for rejecting it.
     ///
     /// Only the fixed overhead is reserved here. Memory for the body is reserved as it arrives, because the client may never send it.
-    pub fn admit(&self, announced: usize) -> Result<Charge, &'static str> {
-        self.takes_records()?;
-        if self.backlog.is_long() {
+    pub fn admit(&self, announced: usize) -> Result<MemoryReservation, &'static str> {
+        self.check_disk_space()?;
+        if self.backlog.is_overloaded() {
             return Err("this node is overloaded with writes; slow down, or send to another node");
         }
-        let fits = self.memory.left() >= (limits::REQUEST_OVERHEAD_BYTES + announced) as u64;
-        let charge = fits.then(|| self.memory.charge(limits::REQUEST_OVERHEAD_BYTES as u64)).flatten();
-        charge.ok_or(NO_ROOM)
+        let fits = self.memory.available() >= (limits::REQUEST_OVERHEAD_BYTES + announced) as u64;
+        let charge = fits.then(|| self.memory.reserve(limits::REQUEST_OVERHEAD_BYTES as u64)).flatten();
+        charge.ok_or(REQUEST_MEMORY_FULL)
     }
 
     /// Checks that there is enough disk space to accept records.
-    pub fn takes_records(&self) -> Result<(), &'static str> {
-        self.board.disk().check_space()
+    pub fn check_disk_space(&self) -> Result<(), &'static str> {
+        self.node_state.disk().check_space()
     }
 
     /// Returns an empty reservation, for a streamed body whose memory is reserved as it arrives.
-    pub fn empty_charge(&self) -> Charge {
-        self.memory.nothing()
+    pub fn empty_reservation(&self) -> MemoryReservation {
+        self.memory.empty_reservation()
     }
 
     /// Checks that this node is ready to store records.
     pub fn ready(&self) -> Result<(), String> {
-        self.board.ready()
+        self.node_state.ready()
     }
 
     /// Returns how long the tenant must wait, if it has exceeded its rate limit.
-    pub fn waits(&self, tenant: &str) -> Option<Duration> {
-        self.board.tenants().check_rate(tenant).err()
+    pub fn rate_limit_delay(&self, tenant: &str) -> Option<Duration> {
+        self.node_state.tenants().check_rate(tenant).err()
     }
 
     /// Submits a request to an ingester and waits for the result. Small requests all go to the first ingester so that they can share Raft
     /// entries. The rest are distributed round-robin.
-    pub async fn submit(&self, content: Content, body: Bytes, charge: Charge) -> Landing {
-        let submission = Submission { content, body, charge, turn: self.backlog.join() };
+    pub async fn submit(&self, content: SubmissionContent, body: Bytes, reservation: MemoryReservation) -> IngestResult {
+        let submission = Submission { content, body, reservation, ticket: self.backlog.enqueue() };
         let next = || self.next.fetch_add(1, Ordering::Relaxed) % self.ingesters.len();
         let ingester = if submission.is_small() { 0 } else { next() };
-        let (reply, landing) = oneshot();
+        let (reply, result) = oneshot();
         let sent = self.ingesters[ingester].cast(IngesterMessage::Submit { submission, reply: reply.into() });
-        let landing = if sent.is_ok() { landing.await.ok() } else { None };
-        landing
-            .unwrap_or_else(|| Landing::of(Verdict::Unavailable("the ingester was restarted; retry the whole request")))
+        let result = if sent.is_ok() { result.await.ok() } else { None };
+        result
+            .unwrap_or_else(|| IngestResult::empty(IngestStatus::Unavailable("the ingester was restarted; retry the whole request")))
     }
 }

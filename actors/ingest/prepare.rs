@@ -9,23 +9,23 @@ use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 use millpond::backup::{BackupError, replay};
-use millpond::block::l0::Encoder;
-use millpond::id::{Key, ShardId};
+use millpond::block::l0::BatchEncoder;
+use millpond::id::{IdempotencyKey, ShardId};
 use millpond::limits::{RECORD_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES};
 use millpond::protocol::{
-    Acceptance, BodyKind, DECODING_VERSION, Intake, Item, Keyed, ProtocolError, Refusals, decode, inflate,
+    TimestampBounds, BodyKind, DECODING_VERSION, DecodedRequest, BulkItem, KeyedRecord, ProtocolError, RecordRejections, decode, decompress,
 };
 use millpond::record::{Record, StreamRecords};
-use millpond::routing::{KeySource, RequestKey, Strategy, may_be_cut, split};
+use millpond::routing::{KeySource, RequestKey, RoutingStrategy, may_be_split, split};
 use millpond::shard::{Command, SubBatch};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::ingest::{Content, Submission};
-use crate::site::memory::Charge;
+use crate::ingest::{SubmissionContent, Submission};
+use crate::context::memory::MemoryReservation;
 
 /// A request that has been split into per-shard parts.
 #[derive(Debug)]
-pub struct Prepared {
+pub struct PreparedRequest {
     /// The parts to store. Parts with the same key are in order. Empty if there is nothing to store.
     pub parts: Vec<(ShardId, SubBatch)>,
     /// The number of records in the parts.
@@ -33,35 +33,35 @@ pub struct Prepared {
     /// The size of the accepted lines and the metadata sent with them.
     pub raw_bytes: usize,
     /// The rejected records. Unless partial storage is allowed, any rejection leaves `parts` empty.
-    pub refusals: Refusals,
+    pub refusals: RecordRejections,
     /// Memory reserved for the parts.
-    pub charge: Charge,
-    pub items: Items,
+    pub reservation: MemoryReservation,
+    pub items: RequestItems,
     /// Whether the idempotency key is derived only from the body.
     pub is_keyed_by_body: bool,
 }
 
 /// The items of a request, for protocols that respond per item.
 #[derive(Debug, Default)]
-pub struct Items {
+pub struct RequestItems {
     /// The items in request order.
-    pub list: Vec<Item>,
+    pub list: Vec<BulkItem>,
     /// Maps a part's `body` to an index in `list`, for items that have their own key and therefore their own part.
     pub keyed: BTreeMap<u64, usize>,
 }
 
 thread_local! {
     /// Reused across requests to keep its buffers and zstd context.
-    static ENCODER: RefCell<Encoder> = RefCell::new(Encoder::new());
+    static ENCODER: RefCell<BatchEncoder> = RefCell::new(BatchEncoder::new());
 }
 
 /// Settings for splitting a request into parts.
 #[derive(Clone, Copy, Debug)]
-pub struct Rules {
+pub struct SplitOptions {
     /// The number of shards.
     pub shards: u32,
     /// How streams are routed to shards.
-    pub strategy: Strategy,
+    pub strategy: RoutingStrategy,
     /// The uncompressed size at which a new part is started.
     pub part_bytes_max: usize,
     /// The tenant's own limit of streams per shard, if it has one.
@@ -75,65 +75,65 @@ pub struct Rules {
 /// If the body cannot be decoded, or there is not enough memory for its records.
 pub fn prepare(
     submission: Submission,
-    acceptance: &Acceptance,
-    rules: &Rules,
-    draw: u64,
-) -> Result<Prepared, ProtocolError> {
-    let Submission { content, body, mut charge, turn } = submission;
-    turn.begins();
+    acceptance: &TimestampBounds,
+    rules: &SplitOptions,
+    nonce: u64,
+) -> Result<PreparedRequest, ProtocolError> {
+    let Submission { content, body, mut reservation, ticket: time_slice } = submission;
+    time_slice.start();
     let (tenant, kind, encoding, retries, partial, preset) = match content {
-        Content::Sent { tenant, kind, encoding, retries, partial, preset } => {
+        SubmissionContent::Client { tenant, kind, encoding, retries, partial, preset } => {
             (tenant, kind, encoding, retries, partial, preset)
         }
-        Content::Restored { key } => return prepare_restored(body, key, rules, charge),
+        SubmissionContent::Restored { key } => return prepare_restored(body, key, rules, reservation),
     };
-    let body = inflate(kind, encoding, body, &mut |more| charge.grow(more as u64))?;
-    let Intake { streams, refusals, accepted, bytes_accepted, every_record_timed, decisions, keyed, items } =
+    let body = inflate(kind, encoding, body, &mut |more| reservation.grow(more as u64))?;
+    let DecodedRequest { streams, refusals, accepted, bytes_accepted, every_record_timed, decisions_hash, keyed, items } =
         decode(kind, &body, acceptance, &preset)?;
     if !partial && !refusals.is_empty() {
-        return Ok(Prepared {
+        return Ok(PreparedRequest {
             parts: Vec::new(),
             accepted: 0,
             raw_bytes: 0,
             refusals,
-            charge,
-            items: Items::default(),
+            reservation,
+            items: RequestItems::default(),
             is_keyed_by_body: false,
         });
     }
-    if !charge.grow(((accepted + items.len()) * RECORD_OVERHEAD_BYTES) as u64) {
-        return Err(ProtocolError::NoRoom);
+    if !reservation.grow(((accepted + items.len()) * RECORD_OVERHEAD_BYTES) as u64) {
+        return Err(ProtocolError::OutOfMemory);
     }
-    let identity = RequestKey::derive(&KeySource {
+    let request_key = RequestKey::derive(&KeySource {
         tenant: &tenant,
         idempotency_key: retries.key.as_deref(),
         body: &body,
         equal_is_retry: every_record_timed && !retries.equal_is_new,
-        decisions: if may_be_cut(&streams, rules.part_bytes_max) { decisions ^ DECODING_VERSION } else { decisions },
+        decisions: if may_be_split(&streams, rules.part_bytes_max) { decisions_hash ^ DECODING_VERSION } else { decisions_hash },
         position: retries.position,
         preset: preset.hash(),
-        draw: retries.draw.unwrap_or(draw),
+        random: retries.nonce.unwrap_or(nonce),
     });
-    let origin = Origin { key: identity.key, body: identity.body_hash, restored: false };
+    let origin = PartOrigin { key: request_key.key, body: request_key.body_hash, restored: false };
     let mut parts = if has_a_key_per_stream(kind, preset.lenient) {
         let parts = |stream: StreamRecords| {
-            Origin { key: identity.of_stream(&stream.labels), ..origin }.parts(vec![stream], &tenant, rules)
+            PartOrigin { key: request_key.for_stream(&stream.labels), ..origin }.parts(vec![stream], &tenant, rules)
         };
-        merged(streams).flat_map(parts).collect()
+        merge_by_labels(streams).flat_map(parts).collect()
     } else {
         origin.parts(streams, &tenant, rules)
     };
-    let mut items = Items { list: items, keyed: BTreeMap::new() };
-    for Keyed { item, key, stream } in keyed {
+    let mut items = RequestItems { list: items, keyed: BTreeMap::new() };
+    for KeyedRecord { item, key, stream } in keyed {
         // A shard rejects a known key with a different `body`. A random `body` makes it reject the same item in a later request, but still
         // recognize this part when it is resent after a failover.
         let origin =
-            Origin { key: RequestKey::of_record(&tenant, &key), body: draw.wrapping_add(item as u64), restored: false };
+            PartOrigin { key: RequestKey::for_record(&tenant, &key), body: nonce.wrapping_add(item as u64), restored: false };
         items.keyed.insert(origin.body, item);
         parts.extend(origin.parts(vec![stream], &tenant, rules));
     }
-    let is_keyed_by_body = identity.is_of_body;
-    Ok(Prepared { parts, accepted, raw_bytes: bytes_accepted, refusals, charge, items, is_keyed_by_body }.settled())
+    let is_keyed_by_body = request_key.is_from_body;
+    Ok(PreparedRequest { parts, accepted, raw_bytes: bytes_accepted, refusals, reservation, items, is_keyed_by_body }.shrink_reservation())
 }
 
 /// Returns true if each stream of the request gets its own idempotency key.
@@ -147,7 +147,7 @@ fn has_a_key_per_stream(kind: BodyKind, is_lenient: bool) -> bool {
 }
 
 /// Merges streams that have the same labels. Otherwise they would share a key, and the second would be skipped as a duplicate.
-fn merged(streams: Vec<StreamRecords>) -> impl Iterator<Item = StreamRecords> {
+fn merge_by_labels(streams: Vec<StreamRecords>) -> impl Iterator<Item = StreamRecords> {
     let mut by_labels: BTreeMap<_, Vec<Record>> = BTreeMap::new();
     for StreamRecords { labels, mut records } in streams {
         match by_labels.entry(labels) {
@@ -158,42 +158,42 @@ fn merged(streams: Vec<StreamRecords>) -> impl Iterator<Item = StreamRecords> {
     by_labels.into_iter().map(|(labels, records)| StreamRecords { labels, records })
 }
 
-impl Prepared {
+impl PreparedRequest {
     /// Shrinks the memory reservation to the size of the parts and items.
-    fn settled(mut self) -> Self {
+    fn shrink_reservation(mut self) -> Self {
         let parts: usize = self.parts.iter().map(|(_, part)| part.batch.len() + Command::SUB_BATCH_OVERHEAD).sum();
-        self.charge.shrink_to((REQUEST_OVERHEAD_BYTES + parts + self.items.list.len() * RECORD_OVERHEAD_BYTES) as u64);
+        self.reservation.shrink_to((REQUEST_OVERHEAD_BYTES + parts + self.items.list.len() * RECORD_OVERHEAD_BYTES) as u64);
         self
     }
 }
 
 /// Like [`prepare`], but for records from a backup. The body hash is derived from the key, because different encoder versions produce
 /// different bytes for the same records.
-fn prepare_restored(body: Bytes, key: Key, rules: &Rules, mut charge: Charge) -> Result<Prepared, ProtocolError> {
-    let damaged = |error: BackupError| ProtocolError::Damaged { encoding: "batch", what: error.to_string() };
+fn prepare_restored(body: Bytes, key: IdempotencyKey, rules: &SplitOptions, mut reservation: MemoryReservation) -> Result<PreparedRequest, ProtocolError> {
+    let damaged = |error: BackupError| ProtocolError::Corrupt { encoding: "batch", what: error.to_string() };
     let (tenant, streams) = replay::decode(body).map_err(damaged)?;
     let records = || streams.iter().flat_map(|stream| &stream.records);
     let (accepted, raw_bytes) = (records().count(), records().map(Record::raw_bytes).sum());
-    if !charge.grow((raw_bytes + accepted * RECORD_OVERHEAD_BYTES) as u64) {
-        return Err(ProtocolError::NoRoom);
+    if !reservation.grow((raw_bytes + accepted * RECORD_OVERHEAD_BYTES) as u64) {
+        return Err(ProtocolError::OutOfMemory);
     }
-    let origin = Origin { key, body: xxh3_64(&key.0.to_le_bytes()), restored: true };
+    let origin = PartOrigin { key, body: xxh3_64(&key.0.to_le_bytes()), restored: true };
     let parts = origin.parts(streams, &tenant, rules);
     let (refusals, items) = Default::default();
-    Ok(Prepared { parts, accepted, raw_bytes, refusals, charge, items, is_keyed_by_body: false }.settled())
+    Ok(PreparedRequest { parts, accepted, raw_bytes, refusals, reservation, items, is_keyed_by_body: false }.shrink_reservation())
 }
 
 /// The fields shared by all parts of a request.
 #[derive(Clone, Copy)]
-struct Origin {
-    key: Key,
+struct PartOrigin {
+    key: IdempotencyKey,
     body: u64,
     restored: bool,
 }
 
-impl Origin {
+impl PartOrigin {
     /// Splits `streams` into parts and encodes them.
-    fn parts(&self, streams: Vec<StreamRecords>, tenant: &str, rules: &Rules) -> Vec<(ShardId, SubBatch)> {
+    fn parts(&self, streams: Vec<StreamRecords>, tenant: &str, rules: &SplitOptions) -> Vec<(ShardId, SubBatch)> {
         let Self { key, body, restored } = *self;
         let parts = split(streams, tenant, key, rules.shards, rules.strategy, rules.part_bytes_max);
         let encoded = parts.into_iter().map(|part| {
@@ -206,47 +206,47 @@ impl Origin {
 
 #[cfg(test)]
 mod tests {
-    use millpond::block::l0::L0;
+    use millpond::block::l0::L0Batch;
     use millpond::label::Labels;
     use millpond::limits::{ENTRY_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LINE_BYTES_MAX};
-    use millpond::protocol::Encoding;
+    use millpond::protocol::ContentEncoding;
 
     use super::*;
-    use crate::ingest::{Backlog, Retries};
-    use crate::site::memory::Account;
+    use crate::ingest::{Backlog, RetryDetection};
+    use crate::context::memory::MemoryPool;
 
-    const RULES: Rules = Rules {
+    const RULES: SplitOptions = SplitOptions {
         shards: 4,
-        strategy: Strategy::Hash,
+        strategy: RoutingStrategy::Hash,
         part_bytes_max: millpond::limits::BATCH_RAW_BYTES_MAX,
         streams_max: None,
     };
 
-    fn charge() -> Charge {
-        Account::new(1 << 30).charge(0).unwrap()
+    fn charge() -> MemoryReservation {
+        MemoryPool::new(1 << 30).reserve(0).unwrap()
     }
 
     const NOW: i64 = 1_795_046_400_000_000_000;
 
     fn submission(body: String, partial: bool, key: Option<&str>) -> Submission {
         Submission {
-            content: Content::Sent {
+            content: SubmissionContent::Client {
                 tenant: "fake".into(),
                 kind: BodyKind::Json,
                 preset: Default::default(),
-                encoding: Encoding::Identity,
-                retries: Retries { key: key.map(str::to_owned), ..Retries::default() },
+                encoding: ContentEncoding::Identity,
+                retries: RetryDetection { key: key.map(str::to_owned), ..RetryDetection::default() },
                 partial,
             },
             body: body.into(),
-            charge: charge(),
-            turn: Backlog::default().join(),
+            reservation: charge(),
+            ticket: Backlog::default().enqueue(),
         }
     }
 
-    fn prepared(body: &str, partial: bool, key: Option<&str>, draw: u64) -> Prepared {
+    fn prepared(body: &str, partial: bool, key: Option<&str>, nonce: u64) -> PreparedRequest {
         let submission = submission(body.to_owned(), partial, key);
-        prepare(submission, &Acceptance { now: NOW, latest: NOW, oldest: None }, &RULES, draw).unwrap()
+        prepare(submission, &TimestampBounds { now: NOW, latest: NOW, oldest: None }, &RULES, nonce).unwrap()
     }
 
     fn lines(count: usize) -> String {
@@ -254,7 +254,7 @@ mod tests {
     }
 
     /// Generates incompressible text.
-    fn noise(state: &mut u64, bytes: usize) -> String {
+    fn random_text(state: &mut u64, bytes: usize) -> String {
         let mut byte = || {
             *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             char::from(b'0' + u8::try_from(*state >> 58).expect("six bits fit in a u8"))
@@ -274,7 +274,7 @@ mod tests {
 
     #[test]
     fn lines_without_a_timestamp_are_deduplicated_only_with_an_idempotency_key() {
-        let key = |key, draw| prepared("{\"msg\":\"x\"}", false, key, draw).parts[0].1.key;
+        let key = |key, nonce| prepared("{\"msg\":\"x\"}", false, key, nonce).parts[0].1.key;
         assert_ne!(key(None, 1), key(None, 2));
         assert_eq!(key(Some("k"), 1), key(Some("k"), 2));
     }
@@ -285,17 +285,17 @@ mod tests {
         let record = |timestamp| Record { timestamp, line: "".into(), metadata: metadata.clone() };
         let sent: Vec<Record> = [i64::MIN, i64::MAX, 0].map(record).into();
         let streams = [StreamRecords { labels: Labels::new([("app", "x")]), records: sent.clone() }];
-        let body = Encoder::new().encode("acme", &streams);
+        let body = BatchEncoder::new().encode("acme", &streams);
         let restored = |key| {
-            let content = Content::Restored { key: Key(key) };
+            let content = SubmissionContent::Restored { key: IdempotencyKey(key) };
             let submission =
-                Submission { content, body: body.clone(), charge: charge(), turn: Backlog::default().join() };
-            prepare(submission, &Acceptance { now: NOW, latest: NOW, oldest: None }, &RULES, key as u64).unwrap()
+                Submission { content, body: body.clone(), reservation: charge(), ticket: Backlog::default().enqueue() };
+            prepare(submission, &TimestampBounds { now: NOW, latest: NOW, oldest: None }, &RULES, key as u64).unwrap()
         };
         let prepared = restored(7);
         assert_eq!((prepared.parts.len(), prepared.accepted), (1, 3));
         let (_, part) = &prepared.parts[0];
-        assert!(part.restored && part.key == Key(7));
+        assert!(part.restored && part.key == IdempotencyKey(7));
         let (tenant, streams) = replay::decode(part.batch.clone()).unwrap();
         assert_eq!((&*tenant, &streams[0].records), ("acme", &sent));
         assert_eq!(restored(7).parts, prepared.parts);
@@ -313,16 +313,16 @@ mod tests {
 
     #[test]
     fn a_request_reserves_memory_for_its_parts_and_is_rejected_if_there_is_not_enough() {
-        let account = Account::new(1 << 20);
+        let account = MemoryPool::new(1 << 20);
         let prepare = |body: String| {
-            let submission = Submission { charge: account.charge(0).unwrap(), ..submission(body, false, None) };
-            prepare(submission, &Acceptance { now: NOW, latest: NOW, oldest: None }, &RULES, 1)
+            let submission = Submission { reservation: account.reserve(0).unwrap(), ..submission(body, false, None) };
+            prepare(submission, &TimestampBounds { now: NOW, latest: NOW, oldest: None }, &RULES, 1)
         };
         let prepared = prepare(lines(2_000)).unwrap();
         let parts: usize = prepared.parts.iter().map(|(_, part)| part.batch.len()).sum();
         assert!((parts..parts + 4_096).contains(&usize::try_from(account.used()).unwrap()), "{}", account.used());
         drop(prepared);
-        assert_eq!(prepare(lines(10_000)).unwrap_err(), ProtocolError::NoRoom);
+        assert_eq!(prepare(lines(10_000)).unwrap_err(), ProtocolError::OutOfMemory);
         assert_eq!(account.used(), 0);
     }
 
@@ -332,13 +332,13 @@ mod tests {
         let mut body = String::new();
         for n in 0..12 {
             let labels: Vec<String> =
-                (0..15).map(|at| format!("\"l{at}\":\"{}\"", noise(&mut state, LABEL_VALUE_BYTES_MAX))).collect();
-            let (line, field) = (noise(&mut state, LINE_BYTES_MAX), noise(&mut state, LABEL_VALUE_BYTES_MAX));
+                (0..15).map(|at| format!("\"l{at}\":\"{}\"", random_text(&mut state, LABEL_VALUE_BYTES_MAX))).collect();
+            let (line, field) = (random_text(&mut state, LINE_BYTES_MAX), random_text(&mut state, LABEL_VALUE_BYTES_MAX));
             body +=
                 &format!("{{\"ts\":{n},\"msg\":\"{line}\",\"f\":\"{field}\",\"labels\":{{{}}}}}\n", labels.join(","));
         }
         for n in 0..40_000 {
-            body += &format!("{{\"ts\":{n},\"msg\":\"\",\"{}\":\"\"}}\n", noise(&mut state, 3).to_lowercase());
+            body += &format!("{{\"ts\":{n},\"msg\":\"\",\"{}\":\"\"}}\n", random_text(&mut state, 3).to_lowercase());
         }
         let prepared = prepared(&body, true, None, 1);
         assert!(prepared.parts.len() > 12 && prepared.refusals.is_empty(), "{}", prepared.refusals);
@@ -346,7 +346,7 @@ mod tests {
             let length = part.batch.len();
             assert!(length <= ENTRY_BYTES_MAX, "{length}");
         }
-        let rows: u32 = prepared.parts.iter().map(|(_, part)| L0::open(part.batch.clone()).unwrap().len()).sum();
+        let rows: u32 = prepared.parts.iter().map(|(_, part)| L0Batch::open(part.batch.clone()).unwrap().len()).sum();
         assert_eq!(rows as usize, prepared.accepted);
     }
 }

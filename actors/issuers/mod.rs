@@ -13,8 +13,8 @@ use std::{fs, slice};
 use jsonwebtoken::dangerous::insecure_decode_claims;
 use jsonwebtoken::jwk::{Jwk, JwkSet};
 use jsonwebtoken::{Algorithm, DecodingKey, Validation, decode, decode_header};
-use millpond::access::{AccessError, Identity, TokenHash};
-use millpond::config::{Issuer, Signature};
+use millpond::access::{AccessError, Principal, TokenHash};
+use millpond::config::{JwtIssuer, JwtAlgorithm};
 use millpond::limits;
 use serde::Deserialize as _;
 use serde_json::{Map, Value};
@@ -22,17 +22,17 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use self::sign_in::Endpoints;
-pub use self::sign_in::{Grant, Provider, SignInError, Tokens};
-use crate::supervision::{Actor, ActorError, Own};
+pub use self::sign_in::{SignInGrant, SignInProvider, SignInError, SignInTokens};
+use crate::supervision::{Actor, ActorError, SelfRef};
 
 type Claims = Map<String, Value>;
 /// The claims of a token, and the entries of the cluster file that accept its signature and audience, in order.
-type Judged = Arc<(Claims, Vec<usize>)>;
+type VerifiedToken = Arc<(Claims, Vec<usize>)>;
 
 /// One `[[issuers]]` entry. Several may name the same issuer.
 #[derive(Debug)]
-struct Known {
-    issuer: Issuer,
+struct IssuerEntry {
+    issuer: JwtIssuer,
     /// The keys as last read; `None` until they have been read once.
     keys: watch::Sender<Option<JwkSet>>,
     /// The issuer's sign-in endpoints, and the HTTP client that fetched them.
@@ -42,34 +42,34 @@ struct Known {
 /// The trusted issuers. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Issuers {
-    known: Arc<[Known]>,
+    known: Arc<[IssuerEntry]>,
     /// Incremented to request a reload when a key is missing.
     missing: Arc<watch::Sender<u64>>,
     /// A cache of verified tokens. Verifying a token takes as long as ten requests.
-    judged: Arc<Mutex<BTreeMap<TokenHash, Judged>>>,
+    verified_token: Arc<Mutex<BTreeMap<TokenHash, VerifiedToken>>>,
     /// Limits the number of sign-ins that wait for an issuer.
     sign_ins: Arc<Semaphore>,
 }
 
-fn algorithm(signature: Signature) -> Algorithm {
+fn algorithm(signature: JwtAlgorithm) -> Algorithm {
     match signature {
-        Signature::RS256 => Algorithm::RS256,
-        Signature::RS384 => Algorithm::RS384,
-        Signature::RS512 => Algorithm::RS512,
-        Signature::PS256 => Algorithm::PS256,
-        Signature::PS384 => Algorithm::PS384,
-        Signature::PS512 => Algorithm::PS512,
-        Signature::ES256 => Algorithm::ES256,
-        Signature::ES384 => Algorithm::ES384,
-        Signature::EdDSA => Algorithm::EdDSA,
+        JwtAlgorithm::RS256 => Algorithm::RS256,
+        JwtAlgorithm::RS384 => Algorithm::RS384,
+        JwtAlgorithm::RS512 => Algorithm::RS512,
+        JwtAlgorithm::PS256 => Algorithm::PS256,
+        JwtAlgorithm::PS384 => Algorithm::PS384,
+        JwtAlgorithm::PS512 => Algorithm::PS512,
+        JwtAlgorithm::ES256 => Algorithm::ES256,
+        JwtAlgorithm::ES384 => Algorithm::ES384,
+        JwtAlgorithm::EdDSA => Algorithm::EdDSA,
     }
 }
 
 fn refused(why: impl ToString) -> AccessError {
-    AccessError::Claims { why: why.to_string() }
+    AccessError::InvalidJwt { why: why.to_string() }
 }
 
-impl Known {
+impl IssuerEntry {
     /// Checks the signature, issuer and audience of a token.
     fn verify(&self, token: &str) -> Result<(), AccessError> {
         let header = decode_header(token).map_err(refused)?;
@@ -84,8 +84,8 @@ impl Known {
         validation.set_required_spec_claims(&["exp", "iss", "aud"]);
         // Expiry is checked against the node's clock, which may differ from the system clock.
         validation.validate_exp = false;
-        let keys = keys.as_ref().ok_or_else(|| AccessError::KeysUnread { issuer: self.issuer.issuer.clone() })?;
-        let mut error = AccessError::NoKey { issuer: self.issuer.issuer.clone() };
+        let keys = keys.as_ref().ok_or_else(|| AccessError::KeysNotFetched { issuer: self.issuer.issuer.clone() })?;
+        let mut error = AccessError::UnknownSigningKey { issuer: self.issuer.issuer.clone() };
         for key in keys.keys.iter().filter(named) {
             let decoded = DecodingKey::from_jwk(key).and_then(|key| decode::<Claims>(token, &key, &validation));
             match decoded {
@@ -99,14 +99,14 @@ impl Known {
 
 impl Issuers {
     /// Creates the issuers of a cluster file, with no keys loaded yet.
-    pub fn new(issuers: &[Issuer]) -> Self {
-        let known = |issuer: &Issuer| Known {
+    pub fn new(issuers: &[JwtIssuer]) -> Self {
+        let known = |issuer: &JwtIssuer| IssuerEntry {
             issuer: issuer.clone(),
             keys: watch::Sender::default(),
             endpoints: watch::Sender::default(),
         };
         let sign_ins = Arc::new(Semaphore::new(limits::SIGN_INS_MAX));
-        Self { known: issuers.iter().map(known).collect(), missing: Arc::default(), judged: Arc::default(), sign_ins }
+        Self { known: issuers.iter().map(known).collect(), missing: Arc::default(), verified_token: Arc::default(), sign_ins }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -114,34 +114,34 @@ impl Issuers {
     }
 
     /// Returns whether issuers are configured and `token` looks like a JWT rather than a token that this cluster issued.
-    pub fn are_asked(&self, token: &str) -> bool {
+    pub fn handles(&self, token: &str) -> bool {
         !self.is_empty() && token.split('.').count() == 3
     }
 
     /// Authenticates a signed token. `hash` is the token's hash and `now` is in nanoseconds since the Unix epoch.
     ///
     /// # Errors
-    /// Returns `KeysUnread` or `NoKey` if the key may become available shortly, and `Claims` if the token is invalid.
-    pub fn identify(&self, token: &str, hash: TokenHash, now: i64) -> Result<Identity, AccessError> {
-        let judged = self.judged.lock().unwrap_or_else(PoisonError::into_inner).get(&hash).cloned();
-        let judged = match judged {
-            Some(judged) => judged,
+    /// Returns `KeysNotFetched` or `UnknownSigningKey` if the key may become available shortly, and `Claims` if the token is invalid.
+    pub fn identify(&self, token: &str, hash: TokenHash, now: i64) -> Result<Principal, AccessError> {
+        let verified_token = self.verified_token.lock().unwrap_or_else(PoisonError::into_inner).get(&hash).cloned();
+        let verified_token = match verified_token {
+            Some(verified_token) => verified_token,
             None => {
-                let judged = self.judge(token)?;
-                let mut all = self.judged.lock().unwrap_or_else(PoisonError::into_inner);
-                if all.len() >= limits::SIGNED_TOKENS_KNOWN {
+                let verified_token = self.verify(token)?;
+                let mut all = self.verified_token.lock().unwrap_or_else(PoisonError::into_inner);
+                if all.len() >= limits::SIGNED_TOKENS_CACHED {
                     all.pop_first();
                 }
-                all.insert(hash, judged.clone());
-                judged
+                all.insert(hash, verified_token.clone());
+                verified_token
             }
         };
-        let (claims, entries) = &*judged;
-        let identities = entries.iter().map(|at| self.known[*at].issuer.identity(claims, now / 1_000_000_000));
+        let (claims, entries) = &*verified_token;
+        let identities = entries.iter().map(|at| self.known[*at].issuer.principal(claims, now / 1_000_000_000));
         identities.reduce(Result::or).unwrap_or_else(|| Err(refused("its issuer is not known")))
     }
 
-    fn judge(&self, token: &str) -> Result<Judged, AccessError> {
+    fn verify(&self, token: &str) -> Result<VerifiedToken, AccessError> {
         // These claims only select the entries until one of the entries has verified the signature.
         let claims: Claims = insecure_decode_claims(token).map_err(refused)?;
         let issuer = claims.get("iss").and_then(Value::as_str).unwrap_or_default();
@@ -155,13 +155,13 @@ impl Issuers {
         let mut entries = Vec::new();
         for (at, known) in of_issuer().filter(|(_, known)| audiences.iter().any(|aud| *aud == *known.issuer.audience)) {
             let verified = known.verify(token);
-            if matches!(verified, Err(AccessError::NoKey { .. } | AccessError::KeysUnread { .. })) {
+            if matches!(verified, Err(AccessError::UnknownSigningKey { .. } | AccessError::KeysNotFetched { .. })) {
                 self.missing.send_modify(|missing| *missing += 1);
             }
             match verified {
                 Ok(()) => entries.push(at),
                 // The first matching entry wins, and this one might match once its keys are loaded.
-                Err(unread @ AccessError::KeysUnread { .. }) if entries.is_empty() => return Err(unread),
+                Err(unread @ AccessError::KeysNotFetched { .. }) if entries.is_empty() => return Err(unread),
                 Err(why) => error = why,
             }
         }
@@ -169,14 +169,14 @@ impl Issuers {
     }
 
     /// Stores an issuer's current keys. If they changed, clears the cache so that tokens are verified again.
-    fn learn(&self, at: usize, keys: JwkSet) {
+    fn set_keys(&self, at: usize, keys: JwkSet) {
         let changed = self.known[at].keys.send_if_modified(|before| {
             let changed = before.as_ref() != Some(&keys);
             *before = Some(keys);
             changed
         });
         if changed {
-            self.judged.lock().unwrap_or_else(PoisonError::into_inner).clear();
+            self.verified_token.lock().unwrap_or_else(PoisonError::into_inner).clear();
         }
     }
 
@@ -193,9 +193,9 @@ impl Issuers {
 #[derive(Debug)]
 pub enum IssuersMessage {
     /// Reloads all keys.
-    Read,
+    Reload,
     /// A token had an unknown key.
-    Missing,
+    KeyMissing,
 }
 
 /// The actor that loads the issuers' keys.
@@ -206,7 +206,7 @@ pub struct IssuersActor;
 pub struct IssuersState {
     issuers: Issuers,
     client: reqwest::Client,
-    read: Option<Instant>,
+    last_load: Option<Instant>,
 }
 
 impl Actor for IssuersActor {
@@ -214,30 +214,30 @@ impl Actor for IssuersActor {
     type Arguments = Issuers;
     type State = IssuersState;
 
-    async fn pre_start(&self, myself: &Own<IssuersMessage>, issuers: Issuers) -> Result<IssuersState, ActorError> {
+    async fn pre_start(&self, myself: &SelfRef<IssuersMessage>, issuers: Issuers) -> Result<IssuersState, ActorError> {
         // `reqwest` is built without a crypto provider. If one is already installed, it is this same one.
         drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
         let client = reqwest::Client::builder().timeout(limits::ISSUER_DEADLINE).build()?;
         let (watcher, mut missing) = (myself.clone(), issuers.missing.subscribe());
         tokio::spawn(async move {
-            while missing.changed().await.is_ok() && watcher.cast(IssuersMessage::Missing).is_ok() {}
+            while missing.changed().await.is_ok() && watcher.cast(IssuersMessage::KeyMissing).is_ok() {}
         });
-        drop(myself.cast_every(limits::ISSUER_READ_EVERY, || IssuersMessage::Read));
-        drop(myself.cast_after(Duration::ZERO, IssuersMessage::Read));
-        Ok(IssuersState { issuers, client, read: None })
+        drop(myself.cast_every(limits::ISSUER_RELOAD_EVERY, || IssuersMessage::Reload));
+        drop(myself.cast_after(Duration::ZERO, IssuersMessage::Reload));
+        Ok(IssuersState { issuers, client, last_load: None })
     }
 
     async fn handle(
         &self,
-        _: &Own<IssuersMessage>,
+        _: &SelfRef<IssuersMessage>,
         message: IssuersMessage,
         state: &mut IssuersState,
     ) -> Result<(), ActorError> {
-        let recent = state.read.is_some_and(|read| read.elapsed() < limits::ISSUER_READ_AGAIN);
-        if matches!(message, IssuersMessage::Missing) && recent {
+        let recent = state.last_load.is_some_and(|read| read.elapsed() < limits::ISSUER_RELOAD_INTERVAL_MIN);
+        if matches!(message, IssuersMessage::KeyMissing) && recent {
             return Ok(());
         }
-        state.read = Some(Instant::now());
+        state.last_load = Some(Instant::now());
         for at in 0..state.issuers.known.len() {
             let (issuers, client) = (state.issuers.clone(), state.client.clone());
             tokio::spawn(async move { read(&issuers, at, &client).await });
@@ -253,33 +253,33 @@ async fn read(issuers: &Issuers, at: usize, client: &reqwest::Client) {
         None => fetch(&issuers.known[at], client).await,
     };
     match keys.and_then(|keys| serde_json::from_slice::<JwkSet>(&keys).map_err(|error| error.to_string())) {
-        Ok(keys) => issuers.learn(at, keys),
+        Ok(keys) => issuers.set_keys(at, keys),
         Err(error) => tracing::warn!(issuer = issuer.issuer, error, "cannot load the keys of an issuer"),
     }
 }
 
 /// Fetches an issuer's keys through OpenID Connect discovery.
-async fn fetch(Known { issuer, endpoints, .. }: &Known, client: &reqwest::Client) -> Result<Vec<u8>, String> {
-    let about = format!("{}/.well-known/openid-configuration", issuer.issuer.trim_end_matches('/'));
-    let about: Value =
-        serde_json::from_slice(&get(client, &about).await?).map_err(|error| format!("{about}: {error}"))?;
-    endpoints.send_replace(Endpoints::deserialize(&about).ok().map(|found| (found, client.clone())));
-    let keys = about.get("jwks_uri").and_then(Value::as_str).ok_or("its configuration has no `jwks_uri`")?;
+async fn fetch(IssuerEntry { issuer, endpoints, .. }: &IssuerEntry, client: &reqwest::Client) -> Result<Vec<u8>, String> {
+    let discovery = format!("{}/.well-known/openid-configuration", issuer.issuer.trim_end_matches('/'));
+    let discovery: Value =
+        serde_json::from_slice(&get(client, &discovery).await?).map_err(|error| format!("{discovery}: {error}"))?;
+    endpoints.send_replace(Endpoints::deserialize(&discovery).ok().map(|found| (found, client.clone())));
+    let keys = discovery.get("jwks_uri").and_then(Value::as_str).ok_or("its configuration has no `jwks_uri`")?;
     get(client, keys).await
 }
 
 async fn get(client: &reqwest::Client, url: &str) -> Result<Vec<u8>, String> {
     let failed = |error: reqwest::Error| format!("{url}: {error}");
-    let answer = client.get(url).send().await.and_then(reqwest::Response::error_for_status).map_err(failed)?;
-    body_of(answer).await.map_err(|error| format!("{url}: {error}"))
+    let response = client.get(url).send().await.and_then(reqwest::Response::error_for_status).map_err(failed)?;
+    read_body(response).await.map_err(|error| format!("{url}: {error}"))
 }
 
-async fn body_of(mut answer: reqwest::Response) -> Result<Vec<u8>, String> {
+async fn read_body(mut response: reqwest::Response) -> Result<Vec<u8>, String> {
     let mut body = Vec::new();
-    while let Some(piece) = answer.chunk().await.map_err(|error| error.to_string())? {
+    while let Some(piece) = response.chunk().await.map_err(|error| error.to_string())? {
         body.extend_from_slice(&piece);
-        if body.len() > limits::ISSUER_ANSWER_BYTES_MAX {
-            return Err(format!("the response is larger than {} bytes", limits::ISSUER_ANSWER_BYTES_MAX));
+        if body.len() > limits::ISSUER_RESPONSE_BYTES_MAX {
+            return Err(format!("the response is larger than {} bytes", limits::ISSUER_RESPONSE_BYTES_MAX));
         }
     }
     Ok(body)
@@ -307,16 +307,16 @@ mod tests {
         // An uncompressed point is a tag byte followed by the two coordinates.
         let number = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
         let (x, y) = pair.public_key().as_ref()[1..].split_at(32);
-        let shown = json!({"kty": "EC", "crv": "P-256", "kid": id, "x": number(x), "y": number(y)});
-        (key, serde_json::from_value(shown).unwrap())
+        let jwk = json!({"kty": "EC", "crv": "P-256", "kid": id, "x": number(x), "y": number(y)});
+        (key, serde_json::from_value(jwk).unwrap())
     }
 
     fn signed(key: &EncodingKey, id: &str, claims: &Value) -> String {
         encode(&Header { kid: Some(id.to_owned()), ..Header::new(Algorithm::ES256) }, claims, key).unwrap()
     }
 
-    fn identify(issuers: &Issuers, token: &str) -> Result<Identity, AccessError> {
-        assert!(issuers.are_asked(token) && !issuers.are_asked("mpt_1234"));
+    fn identify(issuers: &Issuers, token: &str) -> Result<Principal, AccessError> {
+        assert!(issuers.handles(token) && !issuers.handles("mpt_1234"));
         issuers.identify(token, crate::secrets::hash(token), NOW * 1_000_000_000)
     }
 
@@ -328,17 +328,17 @@ mod tests {
             grants = [{ roles = ["read"] }]
         "#;
         let issuers = Issuers::new(&[toml::from_str(settings).unwrap()]);
-        let ((ours, shown), (other, _)) = (key("one"), key("one"));
+        let ((ours, jwk), (other, _)) = (key("one"), key("one"));
         let claims = json!({"iss": "https://login.example", "aud": "millpond", "exp": NOW + 60, "sub": "ann"});
         let token = signed(&ours, "one", &claims);
         assert!(
-            matches!(identify(&issuers, &token), Err(AccessError::KeysUnread { .. })),
+            matches!(identify(&issuers, &token), Err(AccessError::KeysNotFetched { .. })),
             "the keys are not loaded yet"
         );
-        issuers.learn(0, JwkSet { keys: vec![shown] });
+        issuers.set_keys(0, JwkSet { keys: vec![jwk] });
         for _ in 0..2 {
             let ann = identify(&issuers, &token).unwrap();
-            assert!(&*ann.name == "ann" && ann.has(Role::Read) && !ann.has(Role::Write));
+            assert!(&*ann.name == "ann" && ann.has_role(Role::Read) && !ann.has_role(Role::Write));
         }
         let refused = |key: &EncodingKey, id: &str, change: (&str, Value)| {
             let mut claims = claims.clone();
@@ -351,9 +351,9 @@ mod tests {
         assert!(refused(&ours, "one", ("iss", json!("https://evil.example"))).contains("not in the cluster file"));
         assert!(refused(&ours, "one", ("exp", json!(NOW - 3_600))).contains("expired"));
         let unsigned = token.rsplit_once('.').unwrap().0.to_owned() + ".";
-        assert!(matches!(identify(&issuers, &unsigned), Err(AccessError::Claims { .. })));
-        issuers.learn(0, JwkSet { keys: Vec::new() });
-        assert!(matches!(identify(&issuers, &token), Err(AccessError::NoKey { .. })), "the key was revoked");
+        assert!(matches!(identify(&issuers, &unsigned), Err(AccessError::InvalidJwt { .. })));
+        issuers.set_keys(0, JwkSet { keys: Vec::new() });
+        assert!(matches!(identify(&issuers, &token), Err(AccessError::UnknownSigningKey { .. })), "the key was revoked");
     }
 
     #[test]
@@ -367,14 +367,14 @@ mod tests {
             entry("ci", "{ roles = ['write'] }"),
             entry("page", "{ roles = ['read'] }"),
         ]);
-        let (ours, shown) = key("one");
+        let (ours, jwk) = key("one");
         let roles = |audience: Value, groups: &str| {
             let claims = json!({"iss": "https://login.example", "aud": audience, "exp": NOW + 60, "groups": groups});
-            identify(&issuers, &signed(&ours, "one", &claims)).map(|identity| Vec::from_iter(identity.grant.roles))
+            identify(&issuers, &signed(&ours, "one", &claims)).map(|principal| Vec::from_iter(principal.grant.roles))
         };
-        let learn = |at| issuers.learn(at, JwkSet { keys: vec![shown.clone()] });
+        let learn = |at| issuers.set_keys(at, JwkSet { keys: vec![jwk.clone()] });
         learn(2);
-        assert!(matches!(roles(json!("page"), "ops"), Err(AccessError::KeysUnread { .. })), "the first entry decides");
+        assert!(matches!(roles(json!("page"), "ops"), Err(AccessError::KeysNotFetched { .. })), "the first entry decides");
         (0..2).for_each(learn);
         assert_eq!(roles(json!("page"), "ops"), Ok(vec![Role::Operate]));
         assert_eq!(roles(json!("page"), "dev"), Ok(vec![Role::Read]));

@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use millpond::class::Class;
+use millpond::class::ErrorClass;
 use serde::{Deserialize, Serialize};
 
-use super::{Issuers, Known, body_of};
+use super::{Issuers, IssuerEntry, read_body};
 
 /// The sign-in endpoints from an issuer's discovery document.
 #[derive(Clone, Debug, Deserialize)]
@@ -19,7 +19,7 @@ pub(super) struct Endpoints {
 
 /// An issuer that users can sign in with.
 #[derive(Debug, Serialize)]
-pub struct Provider {
+pub struct SignInProvider {
     issuer: String,
     client_id: String,
     scope: String,
@@ -29,28 +29,28 @@ pub struct Provider {
 
 /// An authorization code or refresh token that an issuer gave to a browser.
 #[derive(Deserialize)]
-pub struct Grant {
+pub struct SignInGrant {
     issuer: String,
     #[serde(flatten)]
-    proof: Proof,
+    proof: GrantKind,
 }
 
 #[derive(Deserialize)]
 #[serde(tag = "grant_type", rename_all = "snake_case")]
-enum Proof {
+enum GrantKind {
     AuthorizationCode { code: String, code_verifier: String, redirect_uri: String },
     RefreshToken { refresh_token: String },
 }
 
 /// The tokens returned to the web UI in exchange for a grant.
 #[derive(Deserialize, Serialize)]
-pub struct Tokens {
+pub struct SignInTokens {
     id_token: String,
     refresh_token: Option<String>,
 }
 
 #[derive(Deserialize)]
-struct Refusal {
+struct OAuthError {
     error: String,
     error_description: Option<String>,
 }
@@ -65,7 +65,7 @@ pub enum SignInError {
     Busy,
     /// The issuer is unreachable or sent an invalid response.
     #[error("the request to the issuer failed: {0}")]
-    Away(String),
+    Unavailable(String),
     #[error("cannot read this node's `client_secret_file`: {0}")]
     Secret(std::io::Error),
     #[error("the issuer refused the sign-in: {0}")]
@@ -73,15 +73,15 @@ pub enum SignInError {
 }
 
 impl SignInError {
-    pub fn class(&self) -> Class {
+    pub fn class(&self) -> ErrorClass {
         match self {
-            Self::Busy | Self::Away(_) | Self::Secret(_) => Class::Retry,
-            Self::Unknown | Self::Refused(_) => Class::Refuse,
+            Self::Busy | Self::Unavailable(_) | Self::Secret(_) => ErrorClass::Retry,
+            Self::Unknown | Self::Refused(_) => ErrorClass::Refuse,
         }
     }
 }
 
-impl Proof {
+impl GrantKind {
     fn form(&self, client_id: &str) -> String {
         let mut form = form_urlencoded::Serializer::new(String::new());
         match self {
@@ -98,35 +98,35 @@ impl Proof {
 
 impl Issuers {
     /// Returns the entries that allow sign-in, at most one per issuer, because the web UI identifies an entry only by its issuer.
-    fn for_people(&self) -> impl Iterator<Item = &Known> {
+    fn sign_in_entries(&self) -> impl Iterator<Item = &IssuerEntry> {
         let mut seen = BTreeSet::new();
         self.known.iter().filter(move |known| known.issuer.sign_in && seen.insert(&known.issuer.issuer))
     }
 
     /// Returns the sign-in providers. Triggers a reload if an issuer's discovery document is missing.
-    pub fn providers(&self) -> Vec<Provider> {
-        let provider = |Known { issuer, endpoints, .. }: &Known| {
+    pub fn providers(&self) -> Vec<SignInProvider> {
+        let provider = |IssuerEntry { issuer, endpoints, .. }: &IssuerEntry| {
             let endpoint = endpoints.borrow().as_ref().map(|(endpoints, _)| endpoints.authorization_endpoint.clone());
             if endpoint.is_none() {
                 self.missing.send_modify(|missing| *missing += 1);
             }
-            Provider {
+            SignInProvider {
                 issuer: issuer.issuer.clone(),
                 client_id: issuer.audience.clone(),
                 scope: issuer.scopes.iter().fold("openid".to_owned(), |all, scope| all + " " + scope),
                 authorization_endpoint: endpoint,
             }
         };
-        self.for_people().map(provider).collect()
+        self.sign_in_entries().map(provider).collect()
     }
 
     /// Exchanges a grant for tokens at the issuer.
-    pub async fn redeem(&self, Grant { issuer, proof }: Grant) -> Result<Tokens, SignInError> {
-        let known = self.for_people().find(|known| known.issuer.issuer == issuer).ok_or(SignInError::Unknown)?;
-        let _place = self.sign_ins.try_acquire().map_err(|_| SignInError::Busy)?;
+    pub async fn redeem(&self, SignInGrant { issuer, proof }: SignInGrant) -> Result<SignInTokens, SignInError> {
+        let known = self.sign_in_entries().find(|known| known.issuer.issuer == issuer).ok_or(SignInError::Unknown)?;
+        let _permit = self.sign_ins.try_acquire().map_err(|_| SignInError::Busy)?;
         let found = known.endpoints.borrow().clone();
         let (endpoints, client) =
-            found.ok_or_else(|| SignInError::Away("its discovery document has not been fetched yet".to_owned()))?;
+            found.ok_or_else(|| SignInError::Unavailable("its discovery document has not been fetched yet".to_owned()))?;
         let mut request = client
             .post(&endpoints.token_endpoint)
             .header("content-type", "application/x-www-form-urlencoded")
@@ -137,12 +137,12 @@ impl Issuers {
             let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
             request = request.basic_auth(encoded(&known.issuer.audience), Some(encoded(secret.trim())));
         }
-        let answer = request.send().await.map_err(|error| SignInError::Away(error.to_string()))?;
-        let status = answer.status();
-        let body = body_of(answer).await.map_err(SignInError::Away)?;
+        let response = request.send().await.map_err(|error| SignInError::Unavailable(error.to_string()))?;
+        let status = response.status();
+        let body = read_body(response).await.map_err(SignInError::Unavailable)?;
         serde_json::from_slice(&body).map_err(|_| match serde_json::from_slice(&body) {
-            Ok(Refusal { error, error_description }) => SignInError::Refused(error_description.unwrap_or(error)),
-            Err(_) => SignInError::Away(format!("it responded with {status} and no ID token")),
+            Ok(OAuthError { error, error_description }) => SignInError::Refused(error_description.unwrap_or(error)),
+            Err(_) => SignInError::Unavailable(format!("it responded with {status} and no ID token")),
         })
     }
 }

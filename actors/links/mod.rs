@@ -4,7 +4,7 @@
 //! incoming traffic. The link protocol and its guarantees are in `millpond::link`; this module adds mailboxes, timers and reply channels.
 //! It is independent of the message contents and the transport.
 
-mod known;
+mod peer_set;
 pub mod metrics;
 mod peer_link;
 mod supervisor;
@@ -19,18 +19,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::class::Class;
-use millpond::cluster::Cluster;
-use millpond::id::{Boot, NodeId, ShardId};
-pub use millpond::link::{Counters, Fault, FaultCode, Life, Method};
-use millpond::link::{Header, LinkError};
+use millpond::class::ErrorClass;
+use millpond::cluster::ClusterState;
+use millpond::id::{BootId, NodeId, ShardId};
+pub use millpond::link::{LinkCounters, Fault, FaultCode, LinkIncarnation, Method};
+use millpond::link::{FrameHeader, LinkError};
 use millpond::placement::MemberState;
 use serde::Serialize;
 use thiserror::Error;
 use tokio::sync::{oneshot, watch};
 
-pub(crate) use known::Known;
-use known::{Change, Peer};
+pub(crate) use peer_set::PeerSet;
+use peer_set::{PeerSetChange, PeerHandle};
 pub use peer_link::{PeerLinkActor, PeerLinkArguments, PeerLinkMessage};
 pub use supervisor::{LinksActor, LinksArguments, LinksMessage};
 
@@ -46,29 +46,29 @@ pub trait Inbound: Send + Sync + 'static {
     fn raft(&self, from: NodeId, batch: Vec<(ShardId, Bytes)>);
 
     /// Handles an RPC request. Dropping `answer` responds with [`FaultCode::Unanswered`].
-    fn call(&self, from: NodeId, method: Method, body: Bytes, answer: Answer);
+    fn call(&self, from: NodeId, method: Method, body: Bytes, answer: RpcResponder);
 
     /// Validates a peer's handshake payload.
     ///
     /// # Errors
     /// The reason for rejecting the peer. Both nodes report it, and the handshake is retried.
-    fn hello(&self, from_claimed: NodeId, hello: Bytes) -> Result<(), String>;
+    fn validate_hello(&self, from_claimed: NodeId, hello: Bytes) -> Result<(), String>;
 
-    /// Returns this node's handshake payload. Polled once a second and after each [`Self::news`] notification. A changed payload is sent to
+    /// Returns this node's handshake payload. Polled once a second and after each [`Self::subscribe_hello_changes`] notification. A changed payload is sent to
     /// the peer immediately.
-    fn our_hello(&self) -> Bytes;
+    fn local_hello(&self) -> Bytes;
 
     /// Returns a channel that signals when the handshake payload should be sent before the next regular poll.
-    fn news(&self) -> watch::Receiver<u64>;
+    fn subscribe_hello_changes(&self) -> watch::Receiver<u64>;
 
     /// Called when the state of the link to `peer` changes.
-    fn changed(&self, peer: NodeId, state: PeerState);
+    fn peer_state_changed(&self, peer: NodeId, state: PeerState);
 
     /// Called when the peer's process has restarted.
-    fn restarted(&self, peer: NodeId, boot: Boot);
+    fn peer_restarted(&self, peer: NodeId, boot: BootId);
 
     /// Called in the first stage of failure detection: the peer may no longer be the leader of any shard.
-    fn doubted(&self, peer: NodeId);
+    fn peer_doubted(&self, peer: NodeId);
 }
 
 /// The state of the link to a peer.
@@ -99,7 +99,7 @@ pub struct PeerReport {
     /// The error of the last connection attempt. `None` after a successful one.
     pub connection: Option<String>,
     /// The boot number of the peer's process, once known.
-    pub boot: Option<Boot>,
+    pub boot: Option<BootId>,
     /// Bytes of bulk data in flight, counted against the flow control credit.
     pub credit_outstanding: u64,
     /// Bytes queued until flow control credit is available.
@@ -152,74 +152,74 @@ impl CallError {
     }
 
     #[must_use]
-    pub const fn class(&self) -> Class {
+    pub const fn class(&self) -> ErrorClass {
         match self {
-            Self::Unreachable(_) | Self::Overloaded(_) | Self::Timeout(_) | Self::Fault { .. } => Class::Retry,
-            Self::TooLarge(_) => Class::Refuse,
+            Self::Unreachable(_) | Self::Overloaded(_) | Self::Timeout(_) | Self::Fault { .. } => ErrorClass::Retry,
+            Self::TooLarge(_) => ErrorClass::Refuse,
         }
     }
 }
 
 /// Sends the response to a peer's RPC. If dropped unused, it responds with [`FaultCode::Unanswered`].
-pub struct Answer {
+pub struct RpcResponder {
     to: Address<PeerLinkMessage>,
-    life: Life,
+    incarnation: LinkIncarnation,
     call: u64,
     sent: bool,
 }
 
-impl Answer {
-    fn new(to: Address<PeerLinkMessage>, life: Life, call: u64) -> Self {
-        Self { to, life, call, sent: false }
+impl RpcResponder {
+    fn new(to: Address<PeerLinkMessage>, incarnation: LinkIncarnation, call: u64) -> Self {
+        Self { to, incarnation, call, sent: false }
     }
 
     pub fn send(mut self, outcome: Result<Bytes, Fault>) {
-        self.tell(outcome);
+        self.send_once(outcome);
     }
 
-    fn tell(&mut self, outcome: Result<Bytes, Fault>) {
+    fn send_once(&mut self, outcome: Result<Bytes, Fault>) {
         if !std::mem::replace(&mut self.sent, true) {
             // If the link is down, the caller's RPC has already failed.
-            let _ = self.to.cast(PeerLinkMessage::Answer { life: self.life, call: self.call, outcome });
+            let _ = self.to.cast(PeerLinkMessage::Answer { incarnation: self.incarnation, call: self.call, outcome });
         }
     }
 }
 
-impl fmt::Debug for Answer {
+impl fmt::Debug for RpcResponder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Answer({} call {})", self.to.name(), self.call)
     }
 }
 
-impl Drop for Answer {
+impl Drop for RpcResponder {
     fn drop(&mut self) {
-        self.tell(Err(Fault::of(FaultCode::Unanswered)));
+        self.send_once(Err(Fault::of(FaultCode::Unanswered)));
     }
 }
 
-struct Shared {
+struct LinksShared {
     node: NodeId,
     tree: TreeHandle,
     /// Peer addresses from the configuration. Immutable.
     configured: BTreeMap<NodeId, String>,
     /// Addresses of further nodes, learned from peers. For a joining node, this may be the only way to find the leader.
-    heard: watch::Sender<BTreeMap<NodeId, String>>,
+    discovered: watch::Sender<BTreeMap<NodeId, String>>,
     /// Written when a peer is added or removed. Borrowed briefly on every send.
-    known: watch::Sender<Known>,
+    peer_set: watch::Sender<PeerSet>,
     /// The address of a duplicate process with this node's ID, if a peer has reported one.
-    twin: watch::Sender<Option<String>>,
-    strays: AtomicU64,
+    duplicate_address: watch::Sender<Option<String>>,
+    unroutable_frames: AtomicU64,
 }
 
 /// A handle for sending to other nodes. Cheap to clone.
 #[derive(Clone)]
 pub struct Links {
-    shared: Arc<Shared>,
+    shared: Arc<LinksShared>,
 }
 
 impl fmt::Debug for Links {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.shared.known.borrow().peers.keys()).finish()
+        f.debug_set().entries(self.shared.peer_set.borrow().peers.keys()).finish()
     }
 }
 
@@ -229,66 +229,66 @@ impl Links {
     pub fn new(node: NodeId, tree: &TreeHandle, peers: &[(NodeId, String)], now: i64) -> Self {
         assert!(peers.iter().all(|(peer, _)| *peer != node), "a node cannot be its own peer");
         let configured = peers.iter().cloned().collect();
-        let (known, strays) = (watch::Sender::new(Known::default()), AtomicU64::new(0));
-        let (tree, heard, twin) = (tree.clone(), watch::Sender::default(), watch::Sender::default());
-        let links = Self { shared: Arc::new(Shared { node, tree, configured, heard, known, twin, strays }) };
-        links.follow(&Cluster::default(), now);
+        let (peer_set, unroutable_frames) = (watch::Sender::new(PeerSet::default()), AtomicU64::new(0));
+        let (tree, received, duplicate_address) = (tree.clone(), watch::Sender::default(), watch::Sender::default());
+        let links = Self { shared: Arc::new(LinksShared { node, tree, configured, discovered: received, peer_set, duplicate_address, unroutable_frames }) };
+        links.update_peers(&ClusterState::default(), now);
         links
     }
 
     /// Updates the peer set from the configuration and `cluster`. Removed peers are dropped from the supervision tree, but the supervisor
     /// must stop their actors.
-    fn follow(&self, cluster: &Cluster, now: i64) -> Change {
-        let Shared { node, tree, configured, heard, known, .. } = &*self.shared;
-        let mut named = heard.borrow().clone();
+    fn update_peers(&self, cluster: &ClusterState, now: i64) -> PeerSetChange {
+        let LinksShared { node, tree, configured, discovered: received, peer_set, .. } = &*self.shared;
+        let mut named = received.borrow().clone();
         named.extend(configured.iter().map(|(node, address)| (*node, address.clone())));
         let make = |peer, address| {
-            let link = tree.seat(&format!("peer-link-{peer}"), Some(SUPERVISOR));
-            Peer::new(peer, address, link, now)
+            let link = tree.register(&format!("peer-link-{peer}"), Some(SUPERVISOR));
+            PeerHandle::new(peer, address, link, now)
         };
-        let mut change = Change::default();
-        known.send_if_modified(|known| {
-            change = known.follow(*node, &named, cluster, make);
+        let mut change = PeerSetChange::default();
+        peer_set.send_if_modified(|known| {
+            change = known.update(*node, &named, cluster, make);
             change.any
         });
-        for (_, name) in &change.left {
-            tree.forget(name);
+        for (_, name) in &change.removed {
+            tree.unregister(name);
         }
         change
     }
 
     /// Sets the cluster members learned from peers, replacing the previous list. They are treated like configured peers.
-    pub fn hear_of(&self, nodes: BTreeMap<NodeId, String>) {
-        self.shared.heard.send_if_modified(|heard| {
-            let news = *heard != nodes;
-            *heard = nodes;
+    pub fn set_discovered_peers(&self, nodes: BTreeMap<NodeId, String>) {
+        self.shared.discovered.send_if_modified(|received| {
+            let news = *received != nodes;
+            *received = nodes;
             news
         });
     }
 
-    /// Subscribes to the addresses set by [`Self::hear_of`].
-    pub(crate) fn heard(&self) -> watch::Receiver<BTreeMap<NodeId, String>> {
-        self.shared.heard.subscribe()
+    /// Subscribes to the addresses set by [`Self::set_discovered_peers`].
+    pub(crate) fn subscribe_discovered_peers(&self) -> watch::Receiver<BTreeMap<NodeId, String>> {
+        self.shared.discovered.subscribe()
     }
 
     /// Returns true if `cluster` has removed one of the current peers.
-    fn loses(&self, cluster: &Cluster) -> bool {
+    fn removes_a_peer(&self, cluster: &ClusterState) -> bool {
         let removed = |state| state == MemberState::Removed;
-        cluster.members().iter().any(|(node, member)| removed(member.state) && self.knows(*node))
+        cluster.members().iter().any(|(node, member)| removed(member.state) && self.is_peer(*node))
     }
 
     /// Subscribes to the peer set.
-    pub(crate) fn known(&self) -> watch::Receiver<Known> {
-        self.shared.known.subscribe()
+    pub(crate) fn subscribe_peers(&self) -> watch::Receiver<PeerSet> {
+        self.shared.peer_set.subscribe()
     }
 
-    pub(crate) fn knows(&self, node: NodeId) -> bool {
-        self.shared.known.borrow().has(node)
+    pub(crate) fn is_peer(&self, node: NodeId) -> bool {
+        self.shared.peer_set.borrow().contains(node)
     }
 
     /// Returns a child spec for each peer link, for the `links` supervisor.
     pub fn specs(&self, env: &Env, inbound: &Arc<dyn Inbound>) -> Vec<ChildSpec> {
-        let spec = |(&node, peer): (&NodeId, &Peer)| {
+        let spec = |(&node, peer): (&NodeId, &PeerHandle)| {
             let (env, inbound, report) = (env.clone(), Arc::clone(inbound), peer.report.clone());
             ChildSpec::new(&peer.link, env.knobs.isolated, move || {
                 let arguments = PeerLinkArguments {
@@ -300,12 +300,12 @@ impl Links {
                 (PeerLinkActor, arguments)
             })
         };
-        self.shared.known.borrow().peers.iter().map(spec).collect()
+        self.shared.peer_set.borrow().peers.iter().map(spec).collect()
     }
 
     /// Sends a message to a peer link's mailbox. Returns false if that actor is not running.
     fn cast(&self, peer: NodeId, message: PeerLinkMessage) -> bool {
-        self.shared.known.borrow().peers.get(&peer).is_some_and(|peer| peer.link.cast(message).is_ok())
+        self.shared.peer_set.borrow().peers.get(&peer).is_some_and(|peer| peer.link.cast(message).is_ok())
     }
 
     /// Queues a Raft message to be sent in the next batch. Delivery is not guaranteed, which Raft tolerates.
@@ -340,24 +340,24 @@ impl Links {
 
     /// Returns the status of each peer, ordered by node ID.
     pub fn peers(&self) -> Vec<PeerReport> {
-        self.shared.known.borrow().peers.values().map(|peer| peer.report.borrow().clone()).collect()
+        self.shared.peer_set.borrow().peers.values().map(|peer| peer.report.borrow().clone()).collect()
     }
 
     /// Subscribes to a peer's status until the peer is removed. Returns `None` if the node is not a peer.
     pub fn watch(&self, peer: NodeId) -> Option<watch::Receiver<PeerReport>> {
-        self.shared.known.borrow().peers.get(&peer).map(|peer| peer.report.subscribe())
+        self.shared.peer_set.borrow().peers.get(&peer).map(|peer| peer.report.subscribe())
     }
 
     /// Returns the number of frames dropped because they were malformed, addressed to another node, or sent by an unknown node.
-    pub fn strays(&self) -> u64 {
-        self.shared.strays.load(Ordering::Relaxed)
+    pub fn unroutable_frames(&self) -> u64 {
+        self.shared.unroutable_frames.load(Ordering::Relaxed)
     }
 
     /// Routes a frame from the transport to the sender's peer link.
-    pub fn frame(&self, frame: Frame) {
-        let taken = Header::decode(&frame.header).and_then(|header| {
+    pub fn receive_frame(&self, frame: Frame) {
+        let taken = FrameHeader::decode(&frame.header).and_then(|header| {
             let misaddressed = LinkError::Misaddressed { from: header.from, to: header.to };
-            let known = self.shared.known.borrow();
+            let known = self.shared.peer_set.borrow();
             let peer = known.peers.get(&header.from).filter(|_| header.to == self.shared.node);
             let peer = peer.ok_or(misaddressed)?;
             // Frames are lost while the peer link restarts, as they can be on any network.
@@ -365,7 +365,7 @@ impl Links {
             Ok(())
         });
         if let Err(error) = taken {
-            let strays = self.shared.strays.fetch_add(1, Ordering::Relaxed) + 1;
+            let strays = self.shared.unroutable_frames.fetch_add(1, Ordering::Relaxed) + 1;
             if strays.is_power_of_two() {
                 tracing::warn!(%error, strays, "dropping malformed or misaddressed frames from other nodes");
             }
@@ -373,13 +373,13 @@ impl Links {
     }
 
     /// Returns true if the peer is connected and its handshake was accepted.
-    pub fn accepts(&self, peer: NodeId) -> bool {
-        let known = self.shared.known.borrow();
+    pub fn is_connected(&self, peer: NodeId) -> bool {
+        let known = self.shared.peer_set.borrow();
         known.peers.get(&peer).is_some_and(|peer| peer.report.borrow().state == PeerState::Connected)
     }
 
     /// Sends a liveness probe. The receiver yields the boot number of the process that responds, and stays pending if none does.
-    pub fn probe(&self, peer: NodeId) -> oneshot::Receiver<Boot> {
+    pub fn probe(&self, peer: NodeId) -> oneshot::Receiver<BootId> {
         let (reply, sign) = oneshot::channel();
         // If the peer link is not running, `reply` is dropped and the receiver gets an error.
         let _ = self.cast(peer, PeerLinkMessage::Probe(reply));
@@ -387,18 +387,18 @@ impl Links {
     }
 
     /// Records that a peer is connected to a duplicate process with this node's ID, running at `address`.
-    pub fn has_twin(&self, address: String) {
-        self.shared.twin.send_replace(Some(address));
+    pub fn report_duplicate_process(&self, address: String) {
+        self.shared.duplicate_address.send_replace(Some(address));
     }
 
-    /// Subscribes to the address set by [`Self::has_twin`].
-    pub(crate) fn twin(&self) -> watch::Receiver<Option<String>> {
-        self.shared.twin.subscribe()
+    /// Subscribes to the address set by [`Self::report_duplicate_process`].
+    pub(crate) fn subscribe_duplicate_process(&self) -> watch::Receiver<Option<String>> {
+        self.shared.duplicate_address.subscribe()
     }
 
     /// Called by the transport when it has a new connection to a peer.
-    pub fn opened(&self, peer: NodeId) {
-        if let Some(peer) = self.shared.known.borrow().peers.get(&peer) {
+    pub fn connection_opened(&self, peer: NodeId) {
+        if let Some(peer) = self.shared.peer_set.borrow().peers.get(&peer) {
             peer.report.send_modify(|report| report.connection = None);
             // Safe to lose: a peer link sends a handshake when it starts.
             let _ = peer.link.cast(PeerLinkMessage::Opened);
@@ -406,14 +406,14 @@ impl Links {
     }
 
     /// Called by the transport when it has no connection to a peer and the peer's address refuses new ones.
-    pub fn gone(&self, peer: NodeId) {
+    pub fn connection_refused(&self, peer: NodeId) {
         // Safe to lose: a peer link starts out disconnected.
-        let _ = self.cast(peer, PeerLinkMessage::Gone);
+        let _ = self.cast(peer, PeerLinkMessage::ConnectionRefused);
     }
 
     /// Called by the transport to record why connecting to a peer failed.
-    pub fn unconnected(&self, peer: NodeId, why: &str) {
-        if let Some(peer) = self.shared.known.borrow().peers.get(&peer) {
+    pub fn connection_failed(&self, peer: NodeId, why: &str) {
+        if let Some(peer) = self.shared.peer_set.borrow().peers.get(&peer) {
             peer.report.send_if_modified(|report| {
                 let changed = report.connection.as_deref() != Some(why);
                 report.connection = Some(why.to_owned());

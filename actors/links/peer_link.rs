@@ -9,15 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::id::{Boot, NodeId, ShardId};
-use millpond::limits::{FRAME_BYTES_MAX, LINK_HEARTBEAT, LINK_LINGER, LINK_NEWS_LINGER};
-use millpond::link::{CallFailure, Effect, Event, Fault, Header, Life, Link, Method, State};
+use millpond::id::{BootId, NodeId, ShardId};
+use millpond::limits::{FRAME_BYTES_MAX, LINK_HEARTBEAT, LINK_LINGER, LINK_NOTIFY_LINGER};
+use millpond::link::{CallFailure, Effect, Event, Fault, FrameHeader, LinkIncarnation, Link, Method, LinkState};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-use super::{Answer, CallError, Inbound, PeerReport, PeerState};
+use super::{RpcResponder, CallError, Inbound, PeerReport, PeerState};
 use crate::env::{Env, Frame};
-use crate::supervision::{Actor, ActorError, EventKind, Own};
+use crate::supervision::{Actor, ActorError, EventKind, SelfRef};
 
 /// The number of ticks between polls of this node's handshake payload.
 const HELLO_TICKS: u64 = 4;
@@ -31,13 +31,13 @@ pub enum PeerLinkMessage {
     /// The transport has a new connection.
     Opened,
     /// The peer's address refuses connections.
-    Gone,
+    ConnectionRefused,
     /// This node's handshake payload may have changed.
-    News,
+    HelloChanged,
     /// Sends the handshake payload, after a short delay that batches changes.
-    Tell,
+    SendHello,
     /// A frame arrived from the peer.
-    Frame { header: Box<Header>, payload: Bytes },
+    Frame { header: Box<FrameHeader>, payload: Bytes },
     /// Sends a Raft message.
     Raft {
         shard: ShardId,
@@ -54,19 +54,19 @@ pub enum PeerLinkMessage {
         reply: oneshot::Sender<Result<Bytes, CallError>>,
     },
     /// Sends a liveness probe, and replies with the boot number of the process that responds.
-    Probe(oneshot::Sender<Boot>),
+    Probe(oneshot::Sender<BootId>),
     /// The response to an RPC from the peer.
     Answer {
         /// The peer's incarnation at the time of the request.
-        life: Life,
+        incarnation: LinkIncarnation,
         /// The request ID.
         call: u64,
         outcome: Result<Bytes, Fault>,
     },
     /// The result of validating the peer's handshake.
-    Judged {
+    HelloValidated {
         /// The peer incarnation that sent the handshake.
-        life: Life,
+        incarnation: LinkIncarnation,
         /// `Err` holds the reason for a rejection.
         verdict: Result<(), String>,
     },
@@ -104,13 +104,13 @@ pub struct PeerLinkState {
     started: Instant,
     flush: Flush,
     flushed: Instant,
-    /// Whether a `Tell` message is scheduled.
-    telling: bool,
+    /// Whether a `SendHello` message is scheduled.
+    hello_scheduled: bool,
     ticks: u64,
     calls: u64,
     waiting: BTreeMap<u64, oneshot::Sender<Result<Bytes, CallError>>>,
     /// Pending liveness probes and their send times.
-    probes: Vec<(Duration, oneshot::Sender<Boot>)>,
+    probes: Vec<(Duration, oneshot::Sender<BootId>)>,
 }
 
 impl Actor for PeerLinkActor {
@@ -120,12 +120,12 @@ impl Actor for PeerLinkActor {
 
     async fn pre_start(
         &self,
-        myself: &Own<PeerLinkMessage>,
+        myself: &SelfRef<PeerLinkMessage>,
         arguments: PeerLinkArguments,
     ) -> Result<PeerLinkState, ActorError> {
-        let life = Life { boot: arguments.env.boot, incarnation: myself.incarnation().0 };
+        let incarnation = LinkIncarnation { boot: arguments.env.boot, incarnation: myself.incarnation().0 };
         let credit = arguments.env.knobs.link_credit_bytes;
-        let link = Link::new(arguments.env.node, arguments.peer, life, arguments.inbound.our_hello(), credit);
+        let link = Link::new(arguments.env.node, arguments.peer, incarnation, arguments.inbound.local_hello(), credit);
         let now = Instant::now();
         let mut state = PeerLinkState {
             arguments,
@@ -135,26 +135,26 @@ impl Actor for PeerLinkActor {
             started: now,
             flush: Flush::None,
             flushed: now,
-            telling: false,
+            hello_scheduled: false,
             ticks: 0,
             calls: 0,
             waiting: BTreeMap::new(),
             probes: Vec::new(),
         };
         state.advance(myself, Event::Opened);
-        state.show(None);
+        state.publish_report(None);
         myself.cast_every(LINK_HEARTBEAT, || PeerLinkMessage::Tick);
-        let (watcher, mut news) = (myself.clone(), state.arguments.inbound.news());
+        let (watcher, mut news) = (myself.clone(), state.arguments.inbound.subscribe_hello_changes());
         tokio::spawn(async move {
             // Exits when this incarnation of the actor or the node stops.
-            while news.changed().await.is_ok() && watcher.cast(PeerLinkMessage::News).is_ok() {}
+            while news.changed().await.is_ok() && watcher.cast(PeerLinkMessage::HelloChanged).is_ok() {}
         });
         Ok(state)
     }
 
     async fn handle(
         &self,
-        myself: &Own<PeerLinkMessage>,
+        myself: &SelfRef<PeerLinkMessage>,
         message: PeerLinkMessage,
         state: &mut PeerLinkState,
     ) -> Result<(), ActorError> {
@@ -166,22 +166,22 @@ impl Actor for PeerLinkActor {
                 state.advance(myself, Event::Flush);
             }
             PeerLinkMessage::Opened => {
-                state.advance(myself, Event::Hello(state.arguments.inbound.our_hello()));
+                state.advance(myself, Event::Hello(state.arguments.inbound.local_hello()));
                 state.advance(myself, Event::Opened);
             }
-            PeerLinkMessage::Gone => state.advance(myself, Event::Gone),
-            PeerLinkMessage::News => {
-                if !std::mem::replace(&mut state.telling, true) {
-                    drop(myself.cast_after(LINK_NEWS_LINGER, PeerLinkMessage::Tell));
+            PeerLinkMessage::ConnectionRefused => state.advance(myself, Event::PeerExited),
+            PeerLinkMessage::HelloChanged => {
+                if !std::mem::replace(&mut state.hello_scheduled, true) {
+                    drop(myself.cast_after(LINK_NOTIFY_LINGER, PeerLinkMessage::SendHello));
                 }
             }
-            PeerLinkMessage::Tell => {
-                state.telling = false;
-                state.advance(myself, Event::Hello(state.arguments.inbound.our_hello()));
+            PeerLinkMessage::SendHello => {
+                state.hello_scheduled = false;
+                state.advance(myself, Event::Hello(state.arguments.inbound.local_hello()));
             }
             PeerLinkMessage::Frame { header, payload } => {
                 state.advance(myself, Event::Frame { header: *header, payload });
-                state.tell_signs_of_life();
+                state.complete_probes();
             }
             PeerLinkMessage::Raft { shard, message, control } => {
                 state.advance(myself, Event::Raft { shard, message, control });
@@ -198,39 +198,39 @@ impl Actor for PeerLinkActor {
                 state.probes.push((state.started.elapsed(), reply));
                 state.advance(myself, Event::Probe);
             }
-            PeerLinkMessage::Answer { life, call, outcome } => {
-                state.advance(myself, Event::Answer { life, call, outcome });
+            PeerLinkMessage::Answer { incarnation, call, outcome } => {
+                state.advance(myself, Event::Response { incarnation, call, outcome });
                 state.schedule_flush(myself);
             }
-            PeerLinkMessage::Judged { life, verdict } => state.advance(myself, Event::Judged { life, verdict }),
+            PeerLinkMessage::HelloValidated { incarnation, verdict } => state.advance(myself, Event::HelloValidated { incarnation, verdict }),
         }
         Ok(())
     }
 
-    async fn post_stop(&self, _: &Own<PeerLinkMessage>, state: &mut PeerLinkState) -> Result<(), ActorError> {
-        state.show(Some(PeerState::Closed));
-        state.arguments.inbound.changed(state.arguments.peer, PeerState::Closed);
+    async fn post_stop(&self, _: &SelfRef<PeerLinkMessage>, state: &mut PeerLinkState) -> Result<(), ActorError> {
+        state.publish_report(Some(PeerState::Closed));
+        state.arguments.inbound.peer_state_changed(state.arguments.peer, PeerState::Closed);
         Ok(())
     }
 }
 
 impl PeerLinkState {
-    fn tick(&mut self, myself: &Own<PeerLinkMessage>) {
+    fn tick(&mut self, myself: &SelfRef<PeerLinkMessage>) {
         self.ticks += 1;
         if self.ticks.is_multiple_of(HELLO_TICKS) {
-            self.advance(myself, Event::Hello(self.arguments.inbound.our_hello()));
+            self.advance(myself, Event::Hello(self.arguments.inbound.local_hello()));
         }
         self.advance(myself, Event::Tick);
-        self.show(None);
+        self.publish_report(None);
     }
 
     /// Feeds one event to the link and executes the resulting effects.
-    fn advance(&mut self, myself: &Own<PeerLinkMessage>, event: Event) {
+    fn advance(&mut self, myself: &SelfRef<PeerLinkMessage>, event: Event) {
         assert!(self.effects.is_empty(), "effects must be executed before the next step");
         let mut effects = std::mem::take(&mut self.effects);
         self.link.step(self.started.elapsed(), event, &mut effects);
         for effect in effects.drain(..) {
-            self.carry_out(myself, effect);
+            self.execute(myself, effect);
         }
         self.effects = effects;
         let starved = self.link.is_starved();
@@ -240,21 +240,21 @@ impl PeerLinkState {
         self.starved = starved;
     }
 
-    fn carry_out(&mut self, myself: &Own<PeerLinkMessage>, effect: Effect) {
+    fn execute(&mut self, myself: &SelfRef<PeerLinkMessage>, effect: Effect) {
         let PeerLinkArguments { peer, env, inbound, .. } = &self.arguments;
         let peer = *peer;
         match effect {
             Effect::Send { header, payload } => env.peers.send(peer, Frame { header, payload }),
-            Effect::Judge { life, hello } => {
-                let verdict = inbound.hello(peer, hello);
+            Effect::ValidateHello { incarnation, hello } => {
+                let verdict = inbound.validate_hello(peer, hello);
                 // Fails only if this incarnation is stopping, when the result is no longer needed.
-                let _ = myself.cast(PeerLinkMessage::Judged { life, verdict });
+                let _ = myself.cast(PeerLinkMessage::HelloValidated { incarnation, verdict });
             }
             Effect::Raft(batch) => inbound.raft(peer, batch),
-            Effect::Request { life, call, method, body } => {
-                inbound.call(peer, method, body, Answer::new(myself.address(), life, call));
+            Effect::Request { incarnation, call, method, body } => {
+                inbound.call(peer, method, body, RpcResponder::new(myself.address(), incarnation, call));
             }
-            Effect::Answered { call, outcome } => {
+            Effect::CallCompleted { call, outcome } => {
                 if let Some(reply) = self.waiting.remove(&call) {
                     // The caller may have stopped waiting.
                     let _ = reply.send(outcome.map_err(|failure| call_error(peer, failure)));
@@ -265,56 +265,56 @@ impl PeerLinkState {
                 tracing::info!(%peer, ?state, "peer link state changed");
                 myself.detail("link", format_args!("{state:?}"));
                 if state == PeerState::Connected {
-                    myself.note(EventKind::PeerConnected, &format!("node {peer} is connected"));
+                    myself.record_event(EventKind::PeerConnected, &format!("node {peer} is connected"));
                 } else if self.arguments.report.borrow().state == PeerState::Connected {
-                    myself.note(EventKind::PeerLost, &format!("node {peer} is no longer connected"));
+                    myself.record_event(EventKind::PeerLost, &format!("node {peer} is no longer connected"));
                 }
-                inbound.changed(peer, state.clone());
-                self.show(Some(state));
+                inbound.peer_state_changed(peer, state.clone());
+                self.publish_report(Some(state));
             }
             Effect::Restarted(boot) => {
                 tracing::info!(%peer, %boot, "peer restarted");
-                myself.note(EventKind::PeerRestarted, &format!("node {peer} restarted"));
-                inbound.restarted(peer, boot);
+                myself.record_event(EventKind::PeerRestarted, &format!("node {peer} restarted"));
+                inbound.peer_restarted(peer, boot);
             }
-            Effect::Doubted => inbound.doubted(peer),
+            Effect::PeerUnresponsive => inbound.peer_doubted(peer),
             Effect::Reconnect => env.peers.reconnect(peer),
             Effect::Dropped { shard } => tracing::debug!(%peer, %shard, "raft message dropped"),
             Effect::Rejected(error) => tracing::debug!(%peer, %error, "frame dropped"),
         }
     }
 
-    fn tell_signs_of_life(&mut self) {
+    fn complete_probes(&mut self) {
         if self.probes.is_empty() {
             return;
         }
-        let Some((life, answered)) = self.link.sign_of_life() else { return };
+        let Some((incarnation, answered)) = self.link.last_acknowledged_heartbeat() else { return };
         // The peer echoes the send time truncated to microseconds.
-        for (_, reply) in self.probes.extract_if(.., |(asked, _)| asked.as_micros() <= answered.as_micros()) {
+        for (_, reply) in self.probes.extract_if(.., |(request, _)| request.as_micros() <= answered.as_micros()) {
             // The receiver may have stopped waiting and accepted the new connection.
-            let _ = reply.send(life.boot);
+            let _ = reply.send(incarnation.boot);
         }
     }
 
     /// Schedules a flush behind the messages already in the mailbox. Flushes are at least the linger delay apart, unless a full frame is
     /// queued.
-    fn schedule_flush(&mut self, myself: &Own<PeerLinkMessage>) {
+    fn schedule_flush(&mut self, myself: &SelfRef<PeerLinkMessage>) {
         let queued = self.link.queued();
-        if queued == 0 || self.flush == Flush::Queued || *self.link.state() != State::Connected {
+        if queued == 0 || self.flush == Flush::Queued || *self.link.state() != LinkState::Connected {
             return;
         }
-        let rested = self.flushed.elapsed();
-        if rested >= LINK_LINGER || (queued >= FRAME_BYTES_MAX && !self.link.is_starved()) {
+        let since_flush = self.flushed.elapsed();
+        if since_flush >= LINK_LINGER || (queued >= FRAME_BYTES_MAX && !self.link.is_starved()) {
             self.flush = Flush::Queued;
             // Fails only if this incarnation is stopping, which discards the queue anyway.
             let _ = myself.cast(PeerLinkMessage::Flush);
         } else if self.flush == Flush::None {
             self.flush = Flush::Later;
-            drop(myself.cast_after(LINK_LINGER - rested, PeerLinkMessage::Flush));
+            drop(myself.cast_after(LINK_LINGER - since_flush, PeerLinkMessage::Flush));
         }
     }
 
-    fn show(&self, state: Option<PeerState>) {
+    fn publish_report(&self, state: Option<PeerState>) {
         let report = self.link.report();
         let now = self.arguments.env.clock.now();
         self.arguments.report.send_modify(|shown| {
@@ -322,7 +322,7 @@ impl PeerLinkState {
             if shown.state != state {
                 (shown.state, shown.since) = (state, now);
             }
-            shown.boot = report.life.map(|life| life.boot);
+            shown.boot = report.incarnation.map(|incarnation| incarnation.boot);
             shown.credit_outstanding = report.outstanding;
             shown.queued_bytes = report.queued;
             shown.calls_waiting = report.calls;
@@ -336,13 +336,13 @@ impl PeerLinkState {
     }
 }
 
-fn peer_state(state: State) -> PeerState {
+fn peer_state(state: LinkState) -> PeerState {
     match state {
-        State::Connecting => PeerState::Connecting,
-        State::Connected => PeerState::Connected,
-        State::Suspected => PeerState::Suspected,
-        State::Refused { by_us: true, reason } => PeerState::Refused(reason),
-        State::Refused { by_us: false, reason } => PeerState::Refused(format!("the peer rejects this node: {reason}")),
+        LinkState::Connecting => PeerState::Connecting,
+        LinkState::Connected => PeerState::Connected,
+        LinkState::Suspected => PeerState::Suspected,
+        LinkState::Refused { by_us: true, reason } => PeerState::Refused(reason),
+        LinkState::Refused { by_us: false, reason } => PeerState::Refused(format!("the peer rejects this node: {reason}")),
     }
 }
 

@@ -6,13 +6,13 @@
 
 use std::sync::Arc;
 
-use millpond::cluster::Cluster;
+use millpond::cluster::ClusterState;
 use millpond::limits;
 use tokio::sync::watch;
 
 use super::{Inbound, Links, PeerState};
 use crate::env::Env;
-use crate::supervision::{Actor, ActorError, ChildSpec, Children, Own};
+use crate::supervision::{Actor, ActorError, ChildSpec, Children, SelfRef};
 
 /// A message to the `links` supervisor.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub enum LinksMessage {
     /// The cluster state or the discovered addresses changed, so the peer set must be updated.
     ClusterChanged,
     /// The grace period for removed nodes has elapsed.
-    Farewell,
+    GracePeriodElapsed,
 }
 
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub struct LinksArguments {
     pub env: Env,
     pub inbound: Arc<dyn Inbound>,
     /// The state of the metadata group, as last applied on this node.
-    pub cluster: watch::Receiver<Arc<Cluster>>,
+    pub cluster: watch::Receiver<Arc<ClusterState>>,
     /// The transport's actors, in start order. Empty if frames are delivered by other means.
     pub transport: Vec<ChildSpec>,
 }
@@ -40,10 +40,10 @@ pub struct LinksState {
     links: Links,
     env: Env,
     inbound: Arc<dyn Inbound>,
-    cluster: watch::Receiver<Arc<Cluster>>,
-    myself: Own<LinksMessage>,
+    cluster: watch::Receiver<Arc<ClusterState>>,
+    myself: SelfRef<LinksMessage>,
     /// Whether the grace period for a removed node is running. New peers are also added only after it ends.
-    parting: bool,
+    in_grace_period: bool,
     children: Children,
 }
 
@@ -52,13 +52,13 @@ impl Actor for LinksActor {
     type Arguments = LinksArguments;
     type State = LinksState;
 
-    async fn pre_start(&self, myself: &Own<LinksMessage>, arguments: LinksArguments) -> Result<LinksState, ActorError> {
+    async fn pre_start(&self, myself: &SelfRef<LinksMessage>, arguments: LinksArguments) -> Result<LinksState, ActorError> {
         let LinksArguments { links, env, inbound, cluster, transport } = arguments;
-        let (watcher, mut changes, mut heard) = (myself.clone(), cluster.clone(), links.heard());
+        let (watcher, mut changes, mut received) = (myself.clone(), cluster.clone(), links.subscribe_discovered_peers());
         let (children, myself) = (Children::new(myself), myself.clone());
-        let mut state = LinksState { links, env, inbound, cluster, myself, parting: false, children };
+        let mut state = LinksState { links, env, inbound, cluster, myself, in_grace_period: false, children };
         // The previous incarnation may have missed a node's removal.
-        state.follow();
+        state.update_peers();
         for spec in state.links.specs(&state.env, &state.inbound).into_iter().chain(transport) {
             state.children.start(spec).await?;
         }
@@ -68,7 +68,7 @@ impl Actor for LinksActor {
                 let changed = tokio::select! {
                     biased;
                     changed = changes.changed() => changed,
-                    changed = heard.changed() => changed,
+                    changed = received.changed() => changed,
                 };
                 if changed.is_err() || watcher.cast(LinksMessage::ClusterChanged).is_err() {
                     return;
@@ -80,19 +80,19 @@ impl Actor for LinksActor {
 
     async fn handle(
         &self,
-        _: &Own<LinksMessage>,
+        _: &SelfRef<LinksMessage>,
         message: LinksMessage,
         state: &mut LinksState,
     ) -> Result<(), ActorError> {
         match message {
-            LinksMessage::ClusterChanged if state.parting => {}
-            LinksMessage::ClusterChanged if state.links.loses(&state.cluster.borrow()) => {
-                state.parting = true;
-                drop(state.myself.cast_after(limits::LINK_FAREWELL, LinksMessage::Farewell));
+            LinksMessage::ClusterChanged if state.in_grace_period => {}
+            LinksMessage::ClusterChanged if state.links.removes_a_peer(&state.cluster.borrow()) => {
+                state.in_grace_period = true;
+                drop(state.myself.cast_after(limits::REMOVED_PEER_GRACE, LinksMessage::GracePeriodElapsed));
             }
-            LinksMessage::ClusterChanged | LinksMessage::Farewell => {
-                state.parting = false;
-                if state.follow() {
+            LinksMessage::ClusterChanged | LinksMessage::GracePeriodElapsed => {
+                state.in_grace_period = false;
+                if state.update_peers() {
                     for spec in state.links.specs(&state.env, &state.inbound) {
                         state.children.add(spec);
                     }
@@ -109,14 +109,14 @@ impl Actor for LinksActor {
 
 impl LinksState {
     /// Updates the peer set and stops the links to removed peers. Returns true if anything changed.
-    fn follow(&mut self) -> bool {
+    fn update_peers(&mut self) -> bool {
         let cluster = Arc::clone(&self.cluster.borrow());
-        let change = self.links.follow(&cluster, self.env.clock.now());
-        for (node, name) in &change.left {
+        let change = self.links.update_peers(&cluster, self.env.clock.now());
+        for (node, name) in &change.removed {
             tracing::info!(%node, "removed a peer");
             self.children.remove(name, "the node was removed from the cluster");
             // A peer link that is waiting to restart cannot report this itself.
-            self.inbound.changed(*node, PeerState::Closed);
+            self.inbound.peer_state_changed(*node, PeerState::Closed);
         }
         change.any
     }

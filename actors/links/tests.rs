@@ -3,88 +3,88 @@
 use std::io;
 use std::sync::{Mutex, PoisonError, Weak};
 
-use millpond::cluster::{Applied, Command, Member, cluster_id};
-use millpond::id::{Index, ReplicaId, StoreId};
-use millpond::limits::LINK_NEWS_LINGER;
+use millpond::cluster::{CommandOutcome, ClusterCommand, ClusterMember, cluster_id};
+use millpond::id::{Index, ReplicaId, DataDirId};
+use millpond::limits::LINK_NOTIFY_LINGER;
 use millpond::storage::disk::{Disk, DiskFile, OpenMode};
 use millpond_api::tree::ActorState;
 
 use super::*;
 use crate::clock::Clock;
 use crate::env::knobs::Knobs;
-use crate::env::{Blocking, End, Halt, Lane, PeerLink, Random};
-use crate::supervision::{ActorRecord, Restart, Root, SupervisorActor, TreeHandle, TreeIdentity, spawn_root};
+use crate::env::{Blocking, ExitReason, Halt, Pool, PeerLink, Random};
+use crate::supervision::{ActorRecord, RestartPolicy, Root, SupervisorActor, TreeHandle, TreeIdentity, spawn_root};
 
 /// Returns the state of a single-node cluster.
-pub(crate) fn formed(node: NodeId) -> Cluster {
-    let store = StoreId(node.0.into());
-    let members = BTreeMap::from([(node, Member::new(store, format!("nowhere:{node}"), String::new()))]);
-    let identity = cluster_id(&BTreeMap::from([(node, store)]));
-    let form = Command::Form { cluster: identity, members, highest_replica: ReplicaId(0) };
-    let mut cluster = Cluster::default();
-    assert_eq!(cluster.apply(Index(1), &form.encode()).unwrap(), Applied::Formed { cluster: identity });
+pub(crate) fn single_node_cluster(node: NodeId) -> ClusterState {
+    let data_dir = DataDirId(node.0.into());
+    let members = BTreeMap::from([(node, ClusterMember::new(data_dir, format!("nowhere:{node}"), String::new()))]);
+    let identity = cluster_id(&BTreeMap::from([(node, data_dir)]));
+    let form = ClusterCommand::Form { cluster: identity, members, highest_replica: ReplicaId(0) };
+    let mut cluster = ClusterState::default();
+    assert_eq!(cluster.apply(Index(1), &form.encode()).unwrap(), CommandOutcome::Formed { cluster: identity });
     cluster
 }
 
 /// Returns the command that adds a node.
-pub(crate) fn admit(node: NodeId, address: &str) -> Command {
-    Command::AddNode { node, store: StoreId(node.0.into()), address: address.to_owned(), zone: String::new() }
+pub(crate) fn add_node_command(node: NodeId, address: &str) -> ClusterCommand {
+    ClusterCommand::AddNode { node, store: DataDirId(node.0.into()), address: address.to_owned(), zone: String::new() }
 }
 
 /// Returns the answer to a call that came over no link. Its response is discarded.
-pub(crate) fn detached_answer(tree: &TreeHandle) -> Answer {
-    Answer::new(tree.seat("peer-link-detached", None), Life::default(), 0)
+pub(crate) fn detached_answer(tree: &TreeHandle) -> RpcResponder {
+    RpcResponder::new(tree.register("peer-link-detached", None), LinkIncarnation::default(), 0)
 }
 
 /// Applies a membership command and publishes the new cluster state.
-pub(crate) fn agree(board: &watch::Sender<Arc<Cluster>>, command: &Command) {
-    board.send_modify(|cluster| {
+pub(crate) fn apply_and_publish(node_state: &watch::Sender<Arc<ClusterState>>, command: &ClusterCommand) {
+    node_state.send_modify(|cluster| {
         let index = Index(cluster.applied().0 + 1);
         let applied = Arc::make_mut(cluster).apply(index, &command.encode()).unwrap();
-        assert!(matches!(applied, Applied::NodeChanged { .. }), "{command:?} resulted in {applied:?}");
+        assert!(matches!(applied, CommandOutcome::NodeChanged { .. }), "{command:?} resulted in {applied:?}");
     });
 }
 
 /// A stub for the parts of the environment that links do not use.
 #[derive(Debug)]
-pub(crate) struct Nothing;
+pub(crate) struct StubEnv;
 
-impl Clock for Nothing {
+impl Clock for StubEnv {
     fn now(&self) -> i64 {
         0
     }
 }
 
-impl Random for Nothing {
-    fn draw(&self) -> u64 {
+impl Random for StubEnv {
+    fn next_u64(&self) -> u64 {
         unreachable!("links do not use randomness")
     }
 }
 
-impl Blocking for Nothing {
+impl Blocking for StubEnv {
     fn workers(&self) -> usize {
         1
     }
 
-    fn run(&self, _: Lane, _: Box<dyn FnOnce() + Send>) {
+    fn run(&self, _: Pool, _: Box<dyn FnOnce() + Send>) {
         unreachable!("a link never blocks")
     }
 }
 
-impl Halt for Nothing {
-    fn halt(&self, _: End, _: &str) {
+impl Halt for StubEnv {
+    fn halt(&self, _: ExitReason, _: &str) {
         unreachable!("links never halt the node")
     }
 }
 
-impl Disk for Nothing {
+impl Disk for StubEnv {
     fn open(&self, _: &str, _: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         Err(io::ErrorKind::Unsupported.into())
     }
     fn list(&self, _: &str) -> io::Result<Vec<String>> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    fn make_folder(&self, _: &str) -> io::Result<()> {
+    fn create_dir(&self, _: &str) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
     fn remove(&self, _: &str) -> io::Result<()> {
@@ -93,10 +93,10 @@ impl Disk for Nothing {
     fn rename(&self, _: &str, _: &str) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    fn move_folder(&self, _: &str, _: &str) -> io::Result<()> {
+    fn rename_dir(&self, _: &str, _: &str) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    fn sync_folder(&self, _: &str) -> io::Result<()> {
+    fn sync_dir(&self, _: &str) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
     fn free_bytes(&self) -> io::Result<u64> {
@@ -109,14 +109,14 @@ impl Disk for Nothing {
 
 /// An in-memory network that delivers frames directly, unless `cut` is set.
 #[derive(Debug, Default)]
-struct Wire {
-    ends: Mutex<BTreeMap<NodeId, Weak<Shared>>>,
+struct MemoryNetwork {
+    ends: Mutex<BTreeMap<NodeId, Weak<LinksShared>>>,
     cut: Mutex<bool>,
     frames: AtomicU64,
     reconnects: AtomicU64,
 }
 
-impl PeerLink for Wire {
+impl PeerLink for MemoryNetwork {
     fn send(&self, to: NodeId, frame: Frame) {
         if *self.cut.lock().unwrap_or_else(PoisonError::into_inner) {
             return;
@@ -124,7 +124,7 @@ impl PeerLink for Wire {
         self.frames.fetch_add(1, Ordering::Relaxed);
         let end = self.ends.lock().unwrap_or_else(PoisonError::into_inner).get(&to).and_then(Weak::upgrade);
         if let Some(shared) = end {
-            Links { shared }.frame(frame);
+            Links { shared }.receive_frame(frame);
         }
     }
 
@@ -135,20 +135,20 @@ impl PeerLink for Wire {
 
 /// A handler that echoes `Append`, fails `Records`, and drops all other requests.
 #[derive(Default)]
-struct Node {
-    came: Mutex<Vec<(ShardId, Bytes)>>,
+struct RecordingInbound {
+    received: Mutex<Vec<(ShardId, Bytes)>>,
     states: Mutex<Vec<PeerState>>,
     refuse: Mutex<bool>,
     news: watch::Sender<u64>,
     hellos: AtomicU64,
 }
 
-impl Inbound for Node {
+impl Inbound for RecordingInbound {
     fn raft(&self, _: NodeId, batch: Vec<(ShardId, Bytes)>) {
-        self.came.lock().unwrap().extend(batch);
+        self.received.lock().unwrap().extend(batch);
     }
 
-    fn call(&self, _: NodeId, method: Method, body: Bytes, answer: Answer) {
+    fn call(&self, _: NodeId, method: Method, body: Bytes, answer: RpcResponder) {
         if method == Method::Append {
             answer.send(Ok(body));
         } else if method == Method::Records {
@@ -156,38 +156,38 @@ impl Inbound for Node {
         }
     }
 
-    fn hello(&self, _: NodeId, hello: Bytes) -> Result<(), String> {
+    fn validate_hello(&self, _: NodeId, hello: Bytes) -> Result<(), String> {
         assert_eq!(hello, "millpond");
         if *self.refuse.lock().unwrap() { Err("another cluster".to_owned()) } else { Ok(()) }
     }
 
-    fn our_hello(&self) -> Bytes {
+    fn local_hello(&self) -> Bytes {
         self.hellos.fetch_add(1, Ordering::Relaxed);
         Bytes::from_static(b"millpond")
     }
 
-    fn news(&self) -> watch::Receiver<u64> {
+    fn subscribe_hello_changes(&self) -> watch::Receiver<u64> {
         self.news.subscribe()
     }
 
-    fn changed(&self, _: NodeId, state: PeerState) {
+    fn peer_state_changed(&self, _: NodeId, state: PeerState) {
         self.states.lock().unwrap().push(state);
     }
 
-    fn doubted(&self, _: NodeId) {}
+    fn peer_doubted(&self, _: NodeId) {}
 
-    fn restarted(&self, _: NodeId, _: Boot) {}
+    fn peer_restarted(&self, _: NodeId, _: BootId) {}
 }
 
-struct Site {
+struct TestNode {
     links: Links,
-    node: Arc<Node>,
+    node: Arc<RecordingInbound>,
     tree: TreeHandle,
-    board: watch::Sender<Arc<Cluster>>,
+    node_state: watch::Sender<Arc<ClusterState>>,
     _root: Root,
 }
 
-impl Site {
+impl TestNode {
     fn record(&self, name: &str) -> Option<Arc<ActorRecord>> {
         self.tree.records().into_iter().find(|record| &**record.name() == name)
     }
@@ -197,7 +197,7 @@ impl Site {
     }
 
     /// Retries a call until it succeeds.
-    async fn called(&self, peer: u64) {
+    async fn wait_for_successful_call(&self, peer: u64) {
         let answer = async {
             while self.call(peer).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -207,9 +207,9 @@ impl Site {
     }
 
     /// Waits until the peer set equals `peers`.
-    async fn peers_are(&self, peers: &[u64]) {
-        let mut known = self.links.known();
-        let wanted = |known: &Known| known.addresses().keys().map(|node| node.0).eq(peers.iter().copied());
+    async fn wait_for_peers(&self, peers: &[u64]) {
+        let mut known = self.links.subscribe_peers();
+        let wanted = |known: &PeerSet| known.addresses().keys().map(|node| node.0).eq(peers.iter().copied());
         tokio::time::timeout(Duration::from_secs(5), known.wait_for(wanted))
             .await
             .expect("timed out waiting for the peer set")
@@ -217,19 +217,19 @@ impl Site {
     }
 }
 
-async fn end(node: u64, peer: u64, wire: &Arc<Wire>) -> Site {
-    site(node, &[peer], wire).await
+async fn end(node: u64, peer: u64, wire: &Arc<MemoryNetwork>) -> TestNode {
+    start_node(node, &[peer], wire).await
 }
 
-async fn site(node: u64, peers: &[u64], wire: &Arc<Wire>) -> Site {
-    let identity = TreeIdentity { node: NodeId(node), name: format!("node-{node}"), boot: Boot(5) };
-    let tree = TreeHandle::new(identity, Arc::new(Nothing), true);
+async fn start_node(node: u64, peers: &[u64], wire: &Arc<MemoryNetwork>) -> TestNode {
+    let identity = TreeIdentity { node: NodeId(node), name: format!("node-{node}"), boot: BootId(5) };
+    let tree = TreeHandle::new(identity, Arc::new(StubEnv), true);
     let peers: Vec<_> = peers.iter().map(|peer| (NodeId(*peer), format!("nowhere:{peer}"))).collect();
     let links = Links::new(NodeId(node), &tree, &peers, 0);
-    let nothing = Arc::new(Nothing);
+    let nothing = Arc::new(StubEnv);
     let env = Env {
         node: NodeId(node),
-        boot: Boot(5),
+        boot: BootId(5),
         clock: Arc::clone(&nothing) as Arc<dyn Clock>,
         random: Arc::clone(&nothing) as Arc<dyn Random>,
         disk: Arc::clone(&nothing) as Arc<dyn Disk>,
@@ -239,30 +239,30 @@ async fn site(node: u64, peers: &[u64], wire: &Arc<Wire>) -> Site {
         knobs: Knobs::default(),
     };
     wire.ends.lock().unwrap().insert(NodeId(node), Arc::downgrade(&links.shared));
-    let board = watch::Sender::new(Arc::new(formed(NodeId(node))));
-    let node = Arc::new(Node::default());
-    let (inbound, cluster) = (Arc::clone(&node) as Arc<dyn Inbound>, board.subscribe());
+    let node_state = watch::Sender::new(Arc::new(single_node_cluster(NodeId(node))));
+    let node = Arc::new(RecordingInbound::default());
+    let (inbound, cluster) = (Arc::clone(&node) as Arc<dyn Inbound>, node_state.subscribe());
     let supervisor = {
         let links = links.clone();
-        ChildSpec::new(&tree.seat(SUPERVISOR, Some("node")), Restart::VITAL, move || {
+        ChildSpec::new(&tree.register(SUPERVISOR, Some("node")), RestartPolicy::VITAL, move || {
             let (links, env) = (links.clone(), env.clone());
             let (inbound, cluster) = (Arc::clone(&inbound), cluster.clone());
             (LinksActor, LinksArguments { links, env, inbound, cluster, transport: Vec::new() })
         })
     };
-    let root = spawn_root(&tree.seat("node", None), SupervisorActor, vec![supervisor]).await.unwrap();
-    Site { links, node, tree, board, _root: root }
+    let root = spawn_root(&tree.register("node", None), SupervisorActor, vec![supervisor]).await.unwrap();
+    TestNode { links, node, tree, node_state, _root: root }
 }
 
-async fn pair() -> (Arc<Wire>, Site, Site) {
-    let wire = Arc::new(Wire::default());
+async fn pair() -> (Arc<MemoryNetwork>, TestNode, TestNode) {
+    let wire = Arc::new(MemoryNetwork::default());
     let (one, two) = (end(1, 2, &wire).await, end(2, 1, &wire).await);
-    reach(&one, 2, &PeerState::Connected).await;
-    reach(&two, 1, &PeerState::Connected).await;
+    wait_for_state(&one, 2, &PeerState::Connected).await;
+    wait_for_state(&two, 1, &PeerState::Connected).await;
     (wire, one, two)
 }
 
-async fn reach(end: &Site, peer: u64, state: &PeerState) {
+async fn wait_for_state(end: &TestNode, peer: u64, state: &PeerState) {
     let mut report = end.links.watch(NodeId(peer)).unwrap();
     let reached = report.wait_for(|report| report.state == *state);
     tokio::time::timeout(Duration::from_secs(30), reached)
@@ -280,7 +280,7 @@ async fn a_burst_of_raft_messages_shares_a_frame() {
         one.links.raft(NodeId(2), ShardId(shard), Bytes::from_static(b"tick"), true);
     }
     tokio::time::sleep(Duration::from_millis(2)).await;
-    assert_eq!(two.node.came.lock().unwrap().len(), 64);
+    assert_eq!(two.node.received.lock().unwrap().len(), 64);
     assert!(wire.frames.load(Ordering::Relaxed) - before <= 2, "64 messages should fit in at most two frames");
 }
 
@@ -293,9 +293,9 @@ async fn hello_changes_are_sent_promptly_and_batched() {
         one.node.news.send_modify(|news| *news += 1);
         tokio::task::yield_now().await;
     }
-    tokio::time::sleep(LINK_NEWS_LINGER * 2).await;
-    let told = one.node.hellos.load(Ordering::Relaxed) - before;
-    assert_eq!(told, 1, "the hello should be polled once within {:?}", LINK_NEWS_LINGER * 2);
+    tokio::time::sleep(LINK_NOTIFY_LINGER * 2).await;
+    let message = one.node.hellos.load(Ordering::Relaxed) - before;
+    assert_eq!(message, 1, "the hello should be polled once within {:?}", LINK_NOTIFY_LINGER * 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -318,14 +318,14 @@ async fn calls_to_a_suspected_peer_fail_immediately_until_it_reconnects() {
     *wire.cut.lock().unwrap() = true;
     let waiting = one.links.call(NodeId(2), Method::Append, Bytes::new(), Duration::from_secs(60));
     assert_eq!(waiting.await, Err(CallError::Timeout(NodeId(2))), "the request was sent, so its outcome is unknown");
-    reach(&one, 2, &PeerState::Suspected).await;
+    wait_for_state(&one, 2, &PeerState::Suspected).await;
     assert!(wire.reconnects.load(Ordering::Relaxed) > 0);
     let started = tokio::time::Instant::now();
     let refused = one.links.call(NodeId(2), Method::Append, Bytes::new(), Duration::from_secs(60)).await;
     assert_eq!(refused, Err(CallError::Unreachable(NodeId(2))));
     assert_eq!(started.elapsed(), Duration::ZERO);
     *wire.cut.lock().unwrap() = false;
-    reach(&one, 2, &PeerState::Connected).await;
+    wait_for_state(&one, 2, &PeerState::Connected).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -339,82 +339,82 @@ async fn a_peer_link_that_panics_is_replaced_under_the_same_handle() {
     })
     .await
     .expect("the peer link should restart");
-    one.called(2).await;
+    one.wait_for_successful_call(2).await;
     two.links.raft(NodeId(1), ShardId(1), Bytes::from_static(b"after"), true);
     tokio::time::sleep(Duration::from_millis(5)).await;
-    assert_eq!(one.node.came.lock().unwrap().len(), 1);
+    assert_eq!(one.node.received.lock().unwrap().len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn rejected_handshake_is_reported_with_the_reason() {
-    let wire = Arc::new(Wire::default());
+    let wire = Arc::new(MemoryNetwork::default());
     let (one, two) = (end(1, 2, &wire).await, end(2, 1, &wire).await);
     *two.node.refuse.lock().unwrap() = true;
-    reach(&two, 1, &PeerState::Refused("another cluster".to_owned())).await;
-    reach(&one, 2, &PeerState::Refused("the peer rejects this node: another cluster".to_owned())).await;
+    wait_for_state(&two, 1, &PeerState::Refused("another cluster".to_owned())).await;
+    wait_for_state(&one, 2, &PeerState::Refused("the peer rejects this node: another cluster".to_owned())).await;
     *two.node.refuse.lock().unwrap() = false;
-    reach(&one, 2, &PeerState::Connected).await;
+    wait_for_state(&one, 2, &PeerState::Connected).await;
     assert_eq!(one.node.states.lock().unwrap().last(), Some(&PeerState::Connected));
 }
 
 #[tokio::test(start_paused = true)]
 async fn unroutable_frames_are_counted() {
     let (_wire, one, _two) = pair().await;
-    one.links.frame(Frame { header: Bytes::from_static(b"?"), payload: Bytes::new() });
-    assert_eq!(one.links.strays(), 1);
+    one.links.receive_frame(Frame { header: Bytes::from_static(b"?"), payload: Bytes::new() });
+    assert_eq!(one.links.unroutable_frames(), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_member_is_a_peer_from_when_it_is_added_until_it_is_removed() {
-    let wire = Arc::new(Wire::default());
-    let (one, two) = (site(1, &[], &wire).await, site(2, &[1], &wire).await);
+    let wire = Arc::new(MemoryNetwork::default());
+    let (one, two) = (start_node(1, &[], &wire).await, start_node(2, &[1], &wire).await);
     assert_eq!(one.call(2).await, Err(CallError::Unreachable(NodeId(2))));
-    agree(&one.board, &admit(NodeId(2), "somewhere:2"));
-    one.peers_are(&[2]).await;
+    apply_and_publish(&one.node_state, &add_node_command(NodeId(2), "somewhere:2"));
+    one.wait_for_peers(&[2]).await;
     for (end, peer) in [(&one, 2), (&two, 1)] {
-        reach(end, peer, &PeerState::Connected).await;
+        wait_for_state(end, peer, &PeerState::Connected).await;
     }
     assert_eq!(one.links.peers()[0].address, "somewhere:2");
     assert_eq!(one.call(2).await.unwrap(), "x");
     assert_eq!(two.call(1).await.unwrap(), "x");
 
     let (link, mut report) = (one.record("peer-link-2").unwrap(), one.links.watch(NodeId(2)).unwrap());
-    agree(&one.board, &Command::DrainNode { node: NodeId(2) });
-    agree(&one.board, &Command::RemoveNode { node: NodeId(2) });
-    one.peers_are(&[]).await;
+    apply_and_publish(&one.node_state, &ClusterCommand::DrainNode { node: NodeId(2) });
+    apply_and_publish(&one.node_state, &ClusterCommand::RemoveNode { node: NodeId(2) });
+    one.wait_for_peers(&[]).await;
     assert_eq!(one.call(2).await, Err(CallError::Unreachable(NodeId(2))));
     while report.changed().await.is_ok() {}
     assert_eq!(report.borrow().state, PeerState::Closed);
     assert_eq!(link.state(), ActorState::Stopped);
     assert!(one.record("peer-link-2").is_none(), "the peer link should be removed from the supervision tree");
     assert_eq!(one.node.states.lock().unwrap().last(), Some(&PeerState::Closed));
-    let strays = one.links.strays();
-    reach(&two, 1, &PeerState::Suspected).await;
-    assert!(one.links.strays() > strays, "frames from a removed node should be dropped");
+    let strays = one.links.unroutable_frames();
+    wait_for_state(&two, 1, &PeerState::Suspected).await;
+    assert!(one.links.unroutable_frames() > strays, "frames from a removed node should be dropped");
     assert!(one.record("peer-link-2").is_none());
 }
 
 #[tokio::test(start_paused = true)]
 async fn restarted_supervisor_uses_the_current_peer_set() {
-    let wire = Arc::new(Wire::default());
-    let one = site(1, &[2], &wire).await;
-    let others = [site(2, &[1], &wire).await, site(3, &[1], &wire).await, site(4, &[1], &wire).await];
-    agree(&one.board, &admit(NodeId(3), "nowhere:3"));
-    one.called(2).await;
-    one.called(3).await;
+    let wire = Arc::new(MemoryNetwork::default());
+    let one = start_node(1, &[2], &wire).await;
+    let others = [start_node(2, &[1], &wire).await, start_node(3, &[1], &wire).await, start_node(4, &[1], &wire).await];
+    apply_and_publish(&one.node_state, &add_node_command(NodeId(3), "nowhere:3"));
+    one.wait_for_successful_call(2).await;
+    one.wait_for_successful_call(3).await;
     one.tree.crash(SUPERVISOR).unwrap();
     while one.record(SUPERVISOR).unwrap().state() != ActorState::BackingOff {
         tokio::task::yield_now().await;
     }
-    agree(&one.board, &Command::RemoveNode { node: NodeId(3) });
-    agree(&one.board, &admit(NodeId(4), "nowhere:4"));
-    one.peers_are(&[2, 4]).await;
+    apply_and_publish(&one.node_state, &ClusterCommand::RemoveNode { node: NodeId(3) });
+    apply_and_publish(&one.node_state, &add_node_command(NodeId(4), "nowhere:4"));
+    one.wait_for_peers(&[2, 4]).await;
     assert_eq!(one.record(SUPERVISOR).unwrap().restarts(), 1);
-    one.called(2).await;
-    one.called(4).await;
+    one.wait_for_successful_call(2).await;
+    one.wait_for_successful_call(4).await;
     assert_eq!(one.call(3).await, Err(CallError::Unreachable(NodeId(3))));
-    agree(&one.board, &admit(NodeId(5), "nowhere:5"));
-    one.peers_are(&[2, 4, 5]).await;
+    apply_and_publish(&one.node_state, &add_node_command(NodeId(5), "nowhere:5"));
+    one.wait_for_peers(&[2, 4, 5]).await;
     assert!(one.record("peer-link-3").is_none());
-    reach(&others[1], 1, &PeerState::Suspected).await;
+    wait_for_state(&others[1], 1, &PeerState::Suspected).await;
 }

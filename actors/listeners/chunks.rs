@@ -9,58 +9,58 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millpond::limits;
-use millpond::protocol::{Chunk, Outline};
+use millpond::protocol::{FluentChunk, MessageScanner};
 use millpond::storage::disk::{DiskFile, OpenMode};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::error::RequestError;
-use super::inbox::Inbox;
-use super::relay::{Relay, Resent};
-use super::spool::{Spool, unavailable};
-use crate::site::memory::Charge;
+use super::stream_buffer::StreamBuffer;
+use super::relay::{Relay, ResendPolicy};
+use super::spool::{Spool, spool_error};
+use crate::context::memory::MemoryReservation;
 
 const DIRECTORY: &str = "spool";
 
 /// A chunk that is being written to disk.
-pub(super) struct Spooling {
+pub(super) struct SpooledChunk {
     file: Arc<dyn DiskFile>,
     /// The disk space reserved for the bytes written so far.
-    space: Charge,
-    outline: Outline,
+    space: MemoryReservation,
+    outline: MessageScanner,
     hash: Box<Xxh3>,
 }
 
-impl Spooling {
+impl SpooledChunk {
     pub(super) async fn begin(spool: &Spool) -> Result<Self, RequestError> {
-        let (disk, path) = (Arc::clone(&spool.env.disk), format!("{DIRECTORY}/{:016x}", spool.env.random.draw()));
+        let (disk, path) = (Arc::clone(&spool.env.disk), format!("{DIRECTORY}/{:016x}", spool.env.random.next_u64()));
         let create = move || {
-            disk.make_folder(DIRECTORY)?;
+            disk.create_dir(DIRECTORY)?;
             let file = disk.open(&path, OpenMode::CreateNew)?;
             disk.remove(&path).map(|()| file)
         };
-        let file = spool.run(move || create().map_err(unavailable)).await?;
-        Ok(Self { file, space: spool.space.nothing(), outline: Outline::default(), hash: Box::default() })
+        let file = spool.run(move || create().map_err(spool_error)).await?;
+        Ok(Self { file, space: spool.space.empty_reservation(), outline: MessageScanner::default(), hash: Box::default() })
     }
 
     /// Moves the received bytes of the chunk from the inbox to disk. Returns true if the chunk is complete.
-    pub(super) async fn take_from(&mut self, relay: &Relay, inbox: &mut Inbox) -> Result<bool, RequestError> {
+    pub(super) async fn take_from(&mut self, relay: &Relay, inbox: &mut StreamBuffer) -> Result<bool, RequestError> {
         let (length, offset) = (self.outline.feed(inbox.bytes())?, self.space.bytes());
-        relay.intake.gate.takes_records().map_err(unavailable)?;
+        relay.ingest.admission.check_disk_space().map_err(spool_error)?;
         if !self.space.grow(length as u64) {
-            return Err(unavailable(format_args!("the spool is full ({} MiB)", limits::SPOOL_BYTES_MAX >> 20)));
+            return Err(spool_error(format_args!("the spool is full ({} MiB)", limits::SPOOL_BYTES_MAX >> 20)));
         }
         let (bytes, file) = (inbox.take(length), Arc::clone(&self.file));
         self.hash.update(&bytes);
-        relay.intake.spool.run(move || file.write_at(offset, &[&bytes]).map_err(unavailable)).await?;
-        relay.intake.metrics.spooled(length as u64);
-        Ok(self.outline.is_whole())
+        relay.ingest.spool.run(move || file.write_at(offset, &[&bytes]).map_err(spool_error)).await?;
+        relay.ingest.metrics.spooled(length as u64);
+        Ok(self.outline.is_complete())
     }
 
     /// Stores the complete chunk, then frees its disk space.
-    pub(super) async fn store(self, relay: &Relay) -> Result<Stored, RequestError> {
+    pub(super) async fn store(self, relay: &Relay) -> Result<StoredChunk, RequestError> {
         let Self { file, outline, hash, space: _space } = self;
         let source = move |range| -> Box<dyn Read + Send> { Box::new(FileRange { file: Arc::clone(&file), range }) };
-        store_pieces(relay, hash.digest128(), move || Ok(Chunk::open(&outline, &source)?)).await
+        store_pieces(relay, hash.digest128(), move || Ok(FluentChunk::open(&outline, &source)?)).await
     }
 }
 
@@ -80,7 +80,7 @@ impl Read for FileRange {
 
 /// The result of storing a Fluent message.
 #[derive(Debug)]
-pub(super) struct Stored {
+pub(super) struct StoredChunk {
     /// The acknowledgement that the sender expects, if any.
     pub(super) ack: Option<Vec<u8>>,
     /// False if the sender should resend the message because records were dropped.
@@ -88,15 +88,15 @@ pub(super) struct Stored {
 }
 
 /// Stores a chunk that is in memory.
-pub(super) async fn store(relay: &Relay, message: Bytes) -> Result<Stored, RequestError> {
+pub(super) async fn store(relay: &Relay, message: Bytes) -> Result<StoredChunk, RequestError> {
     let hash = xxh3_128(&message);
     let open = move || {
-        let mut outline = Outline::default();
+        let mut outline = MessageScanner::default();
         outline.feed(&message)?;
         let source = |range: Range<u64>| -> Box<dyn Read + Send> {
             Box::new(io::Cursor::new(message.slice(range.start as usize..range.end as usize)))
         };
-        Ok(Chunk::open(&outline, &source)?)
+        Ok(FluentChunk::open(&outline, &source)?)
     };
     store_pieces(relay, hash, open).await
 }
@@ -105,17 +105,17 @@ pub(super) async fn store(relay: &Relay, message: Bytes) -> Result<Stored, Reque
 async fn store_pieces(
     relay: &Relay,
     hash: u128,
-    open: impl FnOnce() -> Result<Chunk, RequestError> + Send + 'static,
-) -> Result<Stored, RequestError> {
-    let (spool, mut charge) = (&relay.intake.spool, relay.intake.gate.empty_charge());
-    let (mut chunk, mut is_complete) = (spool.run(open).await.map_err(|why| relay.failed(why))?, true);
+    open: impl FnOnce() -> Result<FluentChunk, RequestError> + Send + 'static,
+) -> Result<StoredChunk, RequestError> {
+    let (spool, mut charge) = (&relay.ingest.spool, relay.ingest.admission.empty_reservation());
+    let (mut chunk, mut is_complete) = (spool.run(open).await.map_err(|why| relay.record_failure(why))?, true);
     for piece in 0.. {
-        let read = spool.run(move || Ok((chunk.next_piece()?, chunk))).await.map_err(|why| relay.failed(why))?;
+        let read = spool.run(move || Ok((chunk.next_piece()?, chunk))).await.map_err(|why| relay.record_failure(why))?;
         chunk = read.1;
         let Some((body, entries)) = read.0 else { break };
-        charge.count(body.len() as u64);
-        let resent = if chunk.ack.is_some() { Resent::Chunk { hash, piece } } else { Resent::Never };
+        charge.force_resize(body.len() as u64);
+        let resent = if chunk.ack.is_some() { ResendPolicy::Chunk { hash, piece } } else { ResendPolicy::Never };
         is_complete &= relay.store(body, entries, resent).await?.is_complete();
     }
-    Ok(Stored { ack: chunk.ack, is_complete })
+    Ok(StoredChunk { ack: chunk.ack, is_complete })
 }

@@ -7,12 +7,12 @@ use std::net::IpAddr;
 use futures_util::future::{Fuse, FusedFuture as _};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use millpond::limits;
-use millpond::protocol::{Framing, GelfDatagrams, syslog};
+use millpond::protocol::{Framing, GelfReassembler, syslog};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep};
 
-use super::relay::{Relay, Resent};
-use crate::site::memory::Charge;
+use super::relay::{Relay, ResendPolicy};
+use crate::context::memory::MemoryReservation;
 
 /// The memory charged for each message in addition to its bytes.
 const OVERHEAD: usize = 64;
@@ -20,14 +20,14 @@ const OVERHEAD: usize = 64;
 const SENDERS_AT_ONCE: usize = 256;
 
 /// Messages waiting to be stored, by sender.
-struct Waiting {
+struct DatagramQueue {
     messages: BTreeMap<IpAddr, Vec<Vec<u8>>>,
-    charge: Charge,
+    charge: MemoryReservation,
 }
 
-impl Waiting {
+impl DatagramQueue {
     fn new(relay: &Relay) -> Self {
-        Self { messages: BTreeMap::new(), charge: relay.intake.gate.empty_charge() }
+        Self { messages: BTreeMap::new(), charge: relay.ingest.admission.empty_reservation() }
     }
 
     fn add(&mut self, relay: &Relay, from: IpAddr, message: Vec<u8>) {
@@ -36,16 +36,16 @@ impl Waiting {
         {
             return self.messages.entry(from).or_default().push(message);
         }
-        relay.intake.metrics.refused(relay.protocol(), "datagram_dropped", 1);
-        relay.complain(&"datagrams arrive faster than they can be stored: use TCP");
+        relay.ingest.metrics.refused(relay.protocol(), "datagram_dropped", 1);
+        relay.warn(&"datagrams arrive faster than they can be stored: use TCP");
     }
 
     async fn store(self, relay: &Relay) {
         let of_sender = |(from, messages): (IpAddr, Vec<Vec<u8>>)| async move {
-            let relay = relay.of_host(from);
+            let relay = relay.with_host(from);
             for batch in messages.chunks(limits::STREAM_BATCH_MESSAGES) {
                 // The relay has counted and logged any error, and it cannot be reported to the sender.
-                drop(relay.store(batch.concat().into(), batch.len(), Resent::Never).await);
+                drop(relay.store(batch.concat().into(), batch.len(), ResendPolicy::Never).await);
             }
         };
         stream::iter(self.messages).for_each_concurrent(SENDERS_AT_ONCE, of_sender).await;
@@ -55,19 +55,19 @@ impl Waiting {
 /// Stores datagrams until `closing` completes, then stores those that are still queued.
 pub(super) async fn serve(relay: &Relay, socket: &UdpSocket, closing: impl Future<Output = ()>) {
     let (mut datagram, mut chunks, began) =
-        (vec![0; limits::DATAGRAM_BYTES_MAX], GelfDatagrams::default(), Instant::now());
+        (vec![0; limits::DATAGRAM_BYTES_MAX], GelfReassembler::default(), Instant::now());
     let (mut waiting, mut storing, mut closing) =
-        (Waiting::new(relay), std::pin::pin!(Fuse::terminated()), std::pin::pin!(closing));
+        (DatagramQueue::new(relay), std::pin::pin!(Fuse::terminated()), std::pin::pin!(closing));
     loop {
         if storing.is_terminated() && !waiting.messages.is_empty() {
-            storing.set(std::mem::replace(&mut waiting, Waiting::new(relay)).store(relay).fuse());
+            storing.set(std::mem::replace(&mut waiting, DatagramQueue::new(relay)).store(relay).fuse());
         }
         let received = tokio::select! {
             () = &mut storing => continue,
             () = &mut closing => break,
             received = socket.recv_from(&mut datagram) => received,
         };
-        let Ok((bytes, from)) = received.inspect_err(|error| relay.complain(error)) else {
+        let Ok((bytes, from)) = received.inspect_err(|error| relay.warn(error)) else {
             sleep(limits::ACCEPT_RETRY).await;
             continue;
         };
@@ -76,12 +76,12 @@ pub(super) async fn serve(relay: &Relay, socket: &UdpSocket, closing: impl Futur
             datagram if relay.framing == Framing::Gelf => chunks.take(began.elapsed(), from.ip(), datagram),
             datagram => Ok(Some(syslog::framed(datagram))),
         };
-        if let Ok(Some(message)) = message.map_err(|error| relay.of_host(from.ip()).failed(error.into())) {
+        if let Ok(Some(message)) = message.map_err(|error| relay.with_host(from.ip()).record_failure(error.into())) {
             waiting.add(relay, from.ip(), message);
         }
         if let lost @ 1.. = chunks.lost() {
-            relay.intake.metrics.refused(relay.protocol(), "chunks_missing", lost);
-            relay.complain(&"chunks of a GELF message did not arrive in time: use TCP");
+            relay.ingest.metrics.refused(relay.protocol(), "chunks_missing", lost);
+            relay.warn(&"chunks of a GELF message did not arrive in time: use TCP");
         }
     }
     if !storing.is_terminated() {

@@ -4,26 +4,26 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use millpond::access::AccessError;
-use millpond::class::Class;
+use millpond::class::ErrorClass;
 use millpond::limits;
-use millpond::protocol::{ProtocolError, Verdict as Judgement};
+use millpond::protocol::{ProtocolError, ErrorStatus as Judgement};
 use millpond::query::QueryError;
 
-use crate::audit::Did;
+use crate::audit::AuditAction;
 
 /// A failed request, with its HTTP status and message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestError {
     pub status: StatusCode,
     /// The message, with any tokens redacted.
-    pub why: String,
+    pub message: String,
     /// The delay before a retry in seconds, if known.
     pub retry_after: Option<u64>,
 }
 
 impl RequestError {
     pub(crate) fn new(status: StatusCode, why: impl ToString) -> Self {
-        Self { status, why: millpond::access::redact(&why.to_string()), retry_after: None }
+        Self { status, message: millpond::access::redact(&why.to_string()), retry_after: None }
     }
 
     pub(crate) fn bad_request(why: impl ToString) -> Self {
@@ -31,20 +31,20 @@ impl RequestError {
     }
 
     /// Returns true if the same request may succeed when it is retried.
-    pub(crate) fn may_pass(&self) -> bool {
+    pub(crate) fn is_retryable(&self) -> bool {
         self.status.is_server_error()
             || matches!(self.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT)
     }
 
     /// Returns the value for `Retry-After`, if the status calls for one.
-    pub(crate) fn wait(&self) -> Option<u64> {
+    pub(crate) fn retry_after_seconds(&self) -> Option<u64> {
         let waits = matches!(self.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
         waits.then(|| self.retry_after.unwrap_or(limits::RETRY_AFTER.as_secs()))
     }
 
     /// Adds `Retry-After` or `WWW-Authenticate` as the status requires.
-    pub(crate) fn advise(&self, headers: &mut HeaderMap) {
-        headers.extend(self.wait().map(|seconds| (header::RETRY_AFTER, seconds.into())));
+    pub(crate) fn add_headers(&self, headers: &mut HeaderMap) {
+        headers.extend(self.retry_after_seconds().map(|seconds| (header::RETRY_AFTER, seconds.into())));
         if self.status == StatusCode::UNAUTHORIZED {
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"millpond\""));
         }
@@ -53,28 +53,28 @@ impl RequestError {
 
 impl From<ProtocolError> for RequestError {
     fn from(error: ProtocolError) -> Self {
-        let retry_after = if let ProtocolError::TooFast { seconds } = &error { Some(*seconds) } else { None };
+        let retry_after = if let ProtocolError::RateLimited { seconds } = &error { Some(*seconds) } else { None };
         Self { retry_after, ..Self::new(status_of(&error), error) }
     }
 }
 
 pub(super) fn status_of(error: &ProtocolError) -> StatusCode {
-    match error.verdict() {
+    match error.status() {
         Judgement::Malformed => StatusCode::BAD_REQUEST,
         Judgement::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
         Judgement::UnsupportedType => StatusCode::UNSUPPORTED_MEDIA_TYPE,
-        Judgement::TooFast => StatusCode::TOO_MANY_REQUESTS,
-        Judgement::NoRoom => StatusCode::SERVICE_UNAVAILABLE,
+        Judgement::RateLimited => StatusCode::TOO_MANY_REQUESTS,
+        Judgement::OutOfMemory => StatusCode::SERVICE_UNAVAILABLE,
     }
 }
 
 impl From<AccessError> for RequestError {
     fn from(error: AccessError) -> Self {
-        let status = if error.class() == Class::Retry {
+        let status = if error.class() == ErrorClass::Retry {
             StatusCode::SERVICE_UNAVAILABLE
-        } else if error.is_of_login() {
+        } else if error.is_authentication_failure() {
             StatusCode::UNAUTHORIZED
-        } else if error.is_of_request() {
+        } else if error.is_bad_request() {
             StatusCode::BAD_REQUEST
         } else {
             StatusCode::FORBIDDEN
@@ -118,13 +118,13 @@ impl From<QueryError> for RequestError {
 /// Responds with the message as plain text, and attaches it for the audit log.
 impl IntoResponse for RequestError {
     fn into_response(self) -> Response {
-        let mut response = Response::new(Body::from(format!("{}\n", self.why)));
+        let mut response = Response::new(Body::from(format!("{}\n", self.message)));
         *response.status_mut() = self.status;
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        self.advise(headers);
-        response.extensions_mut().insert(Did(self.why.into()));
+        self.add_headers(headers);
+        response.extensions_mut().insert(AuditAction(self.message.into()));
         response
     }
 }

@@ -8,7 +8,7 @@ use millpond::protocol::forward::{Ping, helo, pong};
 use millpond::protocol::{Framer, Framing};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
-use super::stream::say;
+use super::stream::write_and_flush;
 
 /// The host name that a node reports. Fluentd rejects a server with the same host name as its own.
 const HOST: &str = "millpond";
@@ -35,11 +35,11 @@ impl SharedKey {
     }
 
     /// Performs the server side of the handshake. Fails if the client does not know the key.
-    pub(super) async fn greet(&self, stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<()> {
+    pub(super) async fn handshake(&self, stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<()> {
         let mut nonce = [0; 16];
         rand::fill(&mut nonce).map_err(io::Error::other)?;
         let nonce = hex(&nonce);
-        say(stream, &helo(&nonce)).await?;
+        write_and_flush(stream, &helo(&nonce)).await?;
         // Read byte by byte, so that no data after the PING is consumed.
         let (mut framer, mut message) = (Framer::new(Framing::Forward), Vec::new());
         while message.len() < limits::HANDSHAKE_BYTES_MAX && framer.next(&message).map_err(io::Error::other)?.is_none()
@@ -53,11 +53,11 @@ impl SharedKey {
                 .as_ref())
         };
         if constant_time::verify_slices_are_equal(proof(&ping.host).as_bytes(), &ping.digest).is_ok() {
-            return say(stream, &pong(HOST, Ok(&proof(HOST.as_bytes())))).await;
+            return write_and_flush(stream, &pong(HOST, Ok(&proof(HOST.as_bytes())))).await;
         }
         let why = "the shared key is wrong";
         tokio::time::sleep(limits::LOGIN_FAILED_WAIT).await;
-        say(stream, &pong(HOST, Err(why))).await?;
+        write_and_flush(stream, &pong(HOST, Err(why))).await?;
         Err(io::Error::other(why))
     }
 }

@@ -38,7 +38,7 @@ impl Heartbeats {
         let socket = Arc::clone(&self.0);
         async move {
             if let Some(Some(socket)) = socket.get() {
-                answer(socket).await;
+                reply_to_heartbeats(socket).await;
             }
         }
     }
@@ -50,8 +50,8 @@ fn bind(listener: &TcpListener) -> io::Result<UdpSocket> {
     UdpSocket::from_std(socket)
 }
 
-async fn answer(socket: &UdpSocket) {
-    let mut replies = Replies::new(socket.local_addr().map_or(0, |address| address.port()), Instant::now());
+async fn reply_to_heartbeats(socket: &UdpSocket) {
+    let mut replies = ReplyLimiter::new(socket.local_addr().map_or(0, |address| address.port()), Instant::now());
     // The second byte distinguishes a longer datagram from a heartbeat.
     let mut datagram = [0; 2];
     loop {
@@ -67,13 +67,13 @@ async fn answer(socket: &UdpSocket) {
 }
 
 /// Rate-limits the replies to each sender.
-struct Replies {
+struct ReplyLimiter {
     own_port: u16,
     since: Instant,
     sent: BTreeMap<SocketAddr, u8>,
 }
 
-impl Replies {
+impl ReplyLimiter {
     fn new(own_port: u16, now: Instant) -> Self {
         Self { own_port, since: now, sent: BTreeMap::new() }
     }
@@ -108,14 +108,14 @@ mod tests {
     #[test]
     fn server_ports_get_no_reply() {
         let now = Instant::now();
-        let mut replies = Replies::new(OWN, now);
+        let mut replies = ReplyLimiter::new(OWN, now);
         assert_eq!([0, 7, OWN, 40_000].map(|port| replies.allow(from(port), now)), [false, false, false, true]);
     }
 
     #[test]
     fn replies_are_rate_limited_per_sender() {
         let now = Instant::now();
-        let mut replies = Replies::new(OWN, now);
+        let mut replies = ReplyLimiter::new(OWN, now);
         let allowed = (0..1_000).filter(|_| replies.allow(from(40_000), now)).count();
         assert_eq!(allowed, usize::from(limits::FORWARD_HEARTBEATS_PER_SENDER_MAX));
         assert!(replies.allow(from(40_001), now));
@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn the_number_of_remembered_senders_is_bounded() {
         let now = Instant::now();
-        let mut replies = Replies::new(OWN, now);
+        let mut replies = ReplyLimiter::new(OWN, now);
         let allowed = (30_000..60_000).filter(|port| replies.allow(from(*port), now)).count();
         assert_eq!([allowed, replies.sent.len()], [limits::FORWARD_HEARTBEAT_SENDERS_MAX; 2]);
     }

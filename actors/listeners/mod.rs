@@ -6,7 +6,7 @@ pub mod error;
 mod handshake;
 mod heartbeat;
 pub mod http;
-mod inbox;
+mod stream_buffer;
 pub mod ingest_handler;
 pub mod metrics;
 pub mod port;

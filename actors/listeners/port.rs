@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use millpond::config::{Listener, ListenerProtocol};
+use millpond::config::{ListenerConfig, ListenerProtocol};
 use millpond::limits;
 use millpond::protocol::{Framing, TimeSettings};
 use millpond::time::Zone;
@@ -25,7 +25,7 @@ pub fn listen(address: SocketAddr) -> io::Result<Arc<TcpListener>> {
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Socket {
+pub(super) enum PortSocket {
     Http(Arc<TcpListener>),
     Stream(Framing, Arc<TcpListener>),
     Datagrams(Framing, Arc<UdpSocket>),
@@ -33,16 +33,16 @@ pub(super) enum Socket {
 
 /// A bound extra port and its settings.
 #[derive(Clone, Debug)]
-pub struct Port {
-    pub(super) settings: Listener,
-    pub(super) socket: Socket,
+pub struct BoundPort {
+    pub(super) settings: ListenerConfig,
+    pub(super) socket: PortSocket,
     pub(super) key: Option<SharedKey>,
     pub(super) heartbeats: Heartbeats,
 }
 
-impl Port {
+impl BoundPort {
     /// Binds the port and reads its shared key file.
-    pub fn bind(settings: &Listener) -> io::Result<Self> {
+    pub fn bind(settings: &ListenerConfig) -> io::Result<Self> {
         let udp = || {
             let socket = std::net::UdpSocket::bind(settings.address)?;
             socket.set_nonblocking(true)?;
@@ -51,13 +51,13 @@ impl Port {
             UdpSocket::from_std(socket).map(Arc::new)
         };
         let socket = match settings.protocol {
-            ListenerProtocol::Http => Socket::Http(listen(settings.address)?),
-            ListenerProtocol::Syslog => Socket::Stream(Framing::Syslog, listen(settings.address)?),
-            ListenerProtocol::Forward => Socket::Stream(Framing::Forward, listen(settings.address)?),
-            ListenerProtocol::Gelf => Socket::Stream(Framing::Gelf, listen(settings.address)?),
-            ListenerProtocol::JsonLines => Socket::Stream(Framing::JsonLines, listen(settings.address)?),
-            ListenerProtocol::SyslogUdp => Socket::Datagrams(Framing::Syslog, udp()?),
-            ListenerProtocol::GelfUdp => Socket::Datagrams(Framing::Gelf, udp()?),
+            ListenerProtocol::Http => PortSocket::Http(listen(settings.address)?),
+            ListenerProtocol::Syslog => PortSocket::Stream(Framing::Syslog, listen(settings.address)?),
+            ListenerProtocol::Forward => PortSocket::Stream(Framing::Forward, listen(settings.address)?),
+            ListenerProtocol::Gelf => PortSocket::Stream(Framing::Gelf, listen(settings.address)?),
+            ListenerProtocol::JsonLines => PortSocket::Stream(Framing::JsonLines, listen(settings.address)?),
+            ListenerProtocol::SyslogUdp => PortSocket::Datagrams(Framing::Syslog, udp()?),
+            ListenerProtocol::GelfUdp => PortSocket::Datagrams(Framing::Gelf, udp()?),
         };
         let key = settings.shared_key_file.as_deref().map(SharedKey::read).transpose()?;
         Ok(Self { settings: settings.clone(), socket, key, heartbeats: Heartbeats::default() })
@@ -69,14 +69,14 @@ impl Port {
 
     /// Returns the socket and its settings if this is an HTTP port.
     pub fn http(&self) -> Option<(Arc<TcpListener>, PortSettings)> {
-        let Socket::Http(socket) = &self.socket else { return None };
+        let PortSocket::Http(socket) = &self.socket else { return None };
         Some((
             Arc::clone(socket),
-            PortSettings { equal_is_new: self.settings.dedup == Some(false), times: self.times() },
+            PortSettings { equal_is_new: self.settings.dedup == Some(false), times: self.time_settings() },
         ))
     }
 
-    pub(super) fn times(&self) -> TimeSettings {
+    pub(super) fn time_settings(&self) -> TimeSettings {
         // Syslog daemons write local time, and most are in the same time zone as their collector.
         let is_syslog = matches!(self.settings.protocol, ListenerProtocol::Syslog | ListenerProtocol::SyslogUdp);
         let named = self

@@ -8,21 +8,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 use axum::http::StatusCode;
 use bytes::Bytes;
 use millpond::limits;
-use millpond::protocol::{Encoding, Framing, Preset, ProtocolError};
+use millpond::protocol::{ContentEncoding, Framing, DecodeOptions, ProtocolError};
 use tokio::time::{Instant, sleep};
 
 use super::error::RequestError;
-use super::inbox::Inbox;
-use super::ingest_handler::{IngestHandler, outcome};
-use crate::ingest::{Content, Landing, NOT_FORMED, Retries, Verdict};
+use super::stream_buffer::StreamBuffer;
+use super::ingest_handler::{IngestHandler, stored_result};
+use crate::ingest::{SubmissionContent, IngestResult, NOT_FORMED, RetryDetection, IngestStatus};
 
 /// Describes whether the sender resends a batch if this node fails.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Resent {
+pub(super) enum ResendPolicy {
     /// A Fluent sender resends the same bytes. The hash includes the chunk id. The relay gives up after a timeout.
     Chunk { hash: u128, piece: u64 },
     /// An upload client retries like any HTTP client. The relay gives up after a timeout.
-    Upload(Retries),
+    Upload(RetryDetection),
     /// The sender never resends. Identical batches are not deduplicated, and the relay retries indefinitely.
     Never,
 }
@@ -30,33 +30,33 @@ pub(super) enum Resent {
 /// Stores the batches of one connection or port. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Relay {
-    pub(super) intake: IngestHandler,
+    pub(super) ingest: IngestHandler,
     pub(super) framing: Framing,
     pub(super) tenant: Arc<str>,
-    pub(super) preset: Preset,
+    pub(super) preset: DecodeOptions,
     /// The time of the last warning, shared by all clones.
-    complained: Arc<Mutex<Option<Instant>>>,
+    last_warning: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Relay {
-    pub fn new(intake: IngestHandler, framing: Framing, tenant: &str, preset: Preset) -> Self {
+    pub fn new(ingest: IngestHandler, framing: Framing, tenant: &str, preset: DecodeOptions) -> Self {
         // A stream sender cannot react to a rejection.
-        let preset = Preset { lenient: true, ..preset };
-        Self { intake, framing, tenant: tenant.into(), preset, complained: Arc::default() }
+        let preset = DecodeOptions { lenient: true, ..preset };
+        Self { ingest, framing, tenant: tenant.into(), preset, last_warning: Arc::default() }
     }
 
     /// Returns a relay that uses the sender's address as the host of messages that have none.
-    pub(super) fn of_host(&self, address: std::net::IpAddr) -> Self {
+    pub(super) fn with_host(&self, address: std::net::IpAddr) -> Self {
         let mut relay = self.clone();
         // Fluent messages have no host, and may be resent from another address.
         if self.framing != Framing::Forward {
-            relay.preset.values.push(("host", address.to_canonical().to_string().into()));
+            relay.preset.defaults.push(("host", address.to_canonical().to_string().into()));
         }
         relay
     }
 
-    pub(super) fn inbox(&self) -> Inbox {
-        Inbox::new(self.framing, self.intake.gate.empty_charge())
+    pub(super) fn inbox(&self) -> StreamBuffer {
+        StreamBuffer::new(self.framing, self.ingest.admission.empty_reservation())
     }
 
     pub(super) fn protocol(&self) -> &'static str {
@@ -70,8 +70,8 @@ impl Relay {
     }
 
     /// Logs a rate-limited warning about an error that cannot be reported to the sender.
-    pub(super) fn complain(&self, why: &dyn fmt::Display) {
-        let mut last = self.complained.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(super) fn warn(&self, why: &dyn fmt::Display) {
+        let mut last = self.last_warning.lock().unwrap_or_else(PoisonError::into_inner);
         if last.is_none_or(|last| last.elapsed() >= limits::REFUSED_LOG_EVERY) {
             *last = Some(Instant::now());
             let from = self.preset.get("host").unwrap_or_default();
@@ -85,61 +85,61 @@ impl Relay {
     }
 
     /// Counts and logs a message that could not be received or decoded.
-    pub(super) fn failed(&self, refused: RequestError) -> RequestError {
-        self.intake.count(self.protocol(), refused.status, None);
+    pub(super) fn record_failure(&self, refused: RequestError) -> RequestError {
+        self.ingest.record_metrics(self.protocol(), refused.status, None);
         self.give_up(refused, 1)
     }
 
     fn give_up(&self, refused: RequestError, messages: usize) -> RequestError {
         let reason = match refused.status {
             StatusCode::PAYLOAD_TOO_LARGE => "too_large",
-            _ if refused.may_pass() => "unavailable",
+            _ if refused.is_retryable() => "unavailable",
             _ => "malformed",
         };
-        self.intake.metrics.refused(self.protocol(), reason, messages as u64);
-        self.complain(&refused.why);
+        self.ingest.metrics.refused(self.protocol(), reason, messages as u64);
+        self.warn(&refused.message);
         refused
     }
 
     /// Stores a batch of complete messages. Rejected records are counted, logged and listed in the result.
-    pub(super) async fn store(&self, body: Bytes, messages: usize, resent: Resent) -> Result<Landing, RequestError> {
-        let (is_resent, draw) = (resent != Resent::Never, || self.intake.random.draw());
+    pub(super) async fn store(&self, body: Bytes, messages: usize, resent: ResendPolicy) -> Result<IngestResult, RequestError> {
+        let (is_resent, random) = (resent != ResendPolicy::Never, || self.ingest.random.next_u64());
         let retries = match resent {
-            Resent::Chunk { hash, piece } => Retries::by_key(format!("{hash:032x}-{piece}")),
-            Resent::Upload(retries) => Retries { draw: Some(draw()), ..retries },
-            Resent::Never => Retries::by_key(format!("{:016x}{:016x}", draw(), draw())),
+            ResendPolicy::Chunk { hash, piece } => RetryDetection::by_key(format!("{hash:032x}-{piece}")),
+            ResendPolicy::Upload(retries) => RetryDetection { nonce: Some(random()), ..retries },
+            ResendPolicy::Never => RetryDetection::by_key(format!("{:016x}{:016x}", random(), random())),
         };
         let since = Instant::now();
         loop {
-            let landed = self.attempt(&body, &retries).await;
-            let Some(failure) = outcome(landed.as_ref()).err() else {
-                self.intake.count(self.protocol(), StatusCode::OK, landed.as_ref().ok());
-                return landed.inspect(|landing| landing.refused().iter().for_each(|why| self.complain(why)));
+            let attempt = self.attempt(&body, &retries).await;
+            let Some(failure) = stored_result(attempt.as_ref()).err() else {
+                self.ingest.record_metrics(self.protocol(), StatusCode::OK, attempt.as_ref().ok());
+                return attempt.inspect(|result| result.rejection_message().iter().for_each(|why| self.warn(why)));
             };
-            self.intake.count(self.protocol(), failure.status, None);
+            self.ingest.record_metrics(self.protocol(), failure.status, None);
             // The batch may need more memory than will ever be available.
-            let is_large = matches!(landed, Ok(Landing { verdict: Verdict::Malformed(ProtocolError::NoRoom), .. }));
-            let gives_up = (is_resent || is_large) && since.elapsed() > limits::RELAY_PATIENCE;
+            let is_large = matches!(attempt, Ok(IngestResult { status: IngestStatus::Malformed(ProtocolError::OutOfMemory), .. }));
+            let gives_up = (is_resent || is_large) && since.elapsed() > limits::RELAY_TIMEOUT;
             // This node may never join a cluster, so the sender should fail over to another.
-            let is_outside = matches!(landed, Ok(Landing { verdict: Verdict::Unavailable(NOT_FORMED), .. }));
-            if gives_up || is_outside && is_resent || !failure.may_pass() {
+            let is_not_member = matches!(attempt, Ok(IngestResult { status: IngestStatus::Unavailable(NOT_FORMED), .. }));
+            if gives_up || is_not_member && is_resent || !failure.is_retryable() {
                 return Err(self.give_up(failure, messages));
             }
-            self.complain(&failure.why);
+            self.warn(&failure.message);
             sleep(limits::RELAY_RETRY).await;
         }
     }
 
     /// Makes one attempt. The owner of the body has already reserved its memory.
-    async fn attempt(&self, body: &Bytes, retries: &Retries) -> Result<Landing, RequestError> {
-        let content = self.intake.paced(Content::Sent {
+    async fn attempt(&self, body: &Bytes, retries: &RetryDetection) -> Result<IngestResult, RequestError> {
+        let content = self.ingest.check_rate_limit(SubmissionContent::Client {
             tenant: Arc::clone(&self.tenant),
             kind: self.framing.kind(),
-            encoding: Encoding::Identity,
+            encoding: ContentEncoding::Identity,
             retries: retries.clone(),
             partial: true,
             preset: self.preset.clone(),
         })?;
-        Ok(self.intake.gate.submit(content, body.clone(), self.intake.admit(0)?).await)
+        Ok(self.ingest.admission.submit(content, body.clone(), self.ingest.admit(0)?).await)
     }
 }

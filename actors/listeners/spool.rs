@@ -5,19 +5,19 @@ use millpond::limits;
 use tokio::sync::oneshot;
 
 use super::error::RequestError;
-use crate::env::{Env, Lane};
-use crate::site::memory::Account;
+use crate::env::{Env, Pool};
+use crate::context::memory::MemoryPool;
 
 /// A node's spool space. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Spool {
     pub(super) env: Env,
-    pub(super) space: Account,
+    pub(super) space: MemoryPool,
 }
 
 impl Spool {
     pub fn new(env: Env) -> Self {
-        Self { env, space: Account::new(limits::SPOOL_BYTES_MAX) }
+        Self { env, space: MemoryPool::new(limits::SPOOL_BYTES_MAX) }
     }
 
     /// Runs blocking or slow work on a worker thread.
@@ -26,11 +26,11 @@ impl Spool {
         work: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
     ) -> Result<T, RequestError> {
         let (done, outcome) = oneshot::channel();
-        self.env.blocking.run(Lane::Work, Box::new(move || drop(done.send(work()))));
-        outcome.await.unwrap_or_else(|_| Err(unavailable("the worker thread failed")))
+        self.env.blocking.run(Pool::Work, Box::new(move || drop(done.send(work()))));
+        outcome.await.unwrap_or_else(|_| Err(spool_error("the worker thread failed")))
     }
 }
 
-pub(super) fn unavailable(why: impl std::fmt::Display) -> RequestError {
+pub(super) fn spool_error(why: impl std::fmt::Display) -> RequestError {
     RequestError::new(StatusCode::SERVICE_UNAVAILABLE, format!("cannot spool a large Fluent chunk: {why}"))
 }

@@ -3,15 +3,15 @@
 use futures_util::FutureExt as _;
 use millpond::limits;
 use millpond::protocol::ProtocolError;
-use millpond::protocol::forward::Handling;
+use millpond::protocol::forward::MessageHandling;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::chunks::{self, Spooling, Stored};
+use super::chunks::{self, SpooledChunk, StoredChunk};
 use super::error::RequestError;
-use super::inbox::{Batch, Flush, Inbox};
-use super::relay::{Relay, Resent};
+use super::stream_buffer::{Batch, Flush, StreamBuffer};
+use super::relay::{Relay, ResendPolicy};
 
 /// Stores messages until the sender disconnects or `closing` completes, including all that were read by then. Returns an error if the
 /// connection must be closed early.
@@ -25,7 +25,7 @@ pub async fn serve(
     loop {
         // Bytes that are already available join the batch. The batch is stored before waiting for more.
         let mut read = connection.stream.read(&mut piece).now_or_never();
-        connection.deliver(if read.is_none() { Flush::Whole } else { Flush::Full }).await?;
+        connection.store_ready(if read.is_none() { Flush::Complete } else { Flush::Full }).await?;
         if read.is_none() {
             if connection.spooling.is_none() {
                 piece.truncate(limits::STREAM_READ_BYTES);
@@ -38,7 +38,7 @@ pub async fn serve(
                 read = connection.stream.read(&mut piece) => Some(read),
                 () = &mut closing => None,
                 () = sleep(limits::CONTINUATION_WAIT), if connection.inbox.awaits_continuation() => {
-                    connection.deliver(Flush::Paused).await?;
+                    connection.store_ready(Flush::Paused).await?;
                     continue;
                 }
                 () = sleep(limits::BODY_IDLE_TIMEOUT), if holds_much => None,
@@ -46,53 +46,53 @@ pub async fn serve(
         }
         // Many senders disconnect without a TLS close_notify, so treat an error as the end of the stream.
         let Some(Ok(bytes @ 1..)) = read else { break };
-        connection.inbox.feed(&piece[..bytes]).await.map_err(|error| relay.failed(error.into()))?;
+        connection.inbox.feed(&piece[..bytes]).await.map_err(|error| relay.record_failure(error.into()))?;
         if bytes == piece.len() {
             piece.resize(limits::STREAM_BUSY_READ_BYTES, 0);
         }
     }
-    connection.deliver(Flush::Ended).await?;
+    connection.store_ready(Flush::Ended).await?;
     if connection.spooling.is_some() {
-        return Err(relay.failed(damaged("the stream ends within a message")));
+        return Err(relay.record_failure(protocol_error("the stream ends within a message")));
     }
     match connection.inbox.rest() {
-        Some(rest) => relay.store(rest, 1, Resent::Never).await.map(drop),
+        Some(rest) => relay.store(rest, 1, ResendPolicy::Never).await.map(drop),
         None => Ok(()),
     }
 }
 
-fn damaged(what: &str) -> RequestError {
-    ProtocolError::Damaged { encoding: "Fluent forward", what: what.to_owned() }.into()
+fn protocol_error(what: &str) -> RequestError {
+    ProtocolError::Corrupt { encoding: "Fluent forward", what: what.to_owned() }.into()
 }
 
 struct Connection<'r, S> {
     relay: &'r Relay,
     stream: S,
-    inbox: Inbox,
+    inbox: StreamBuffer,
     /// The Fluent chunk that the next bytes belong to, if it is too large for the inbox.
-    spooling: Option<Spooling>,
+    spooling: Option<SpooledChunk>,
     /// False once an acknowledgement was withheld.
     acknowledges: bool,
 }
 
 impl<S: AsyncWrite + Unpin> Connection<'_, S> {
     /// Stores all batches that are ready.
-    async fn deliver(&mut self, flush: Flush) -> Result<(), RequestError> {
+    async fn store_ready(&mut self, flush: Flush) -> Result<(), RequestError> {
         let relay = self.relay;
         loop {
             if let Some(mut spooling) = self.spooling.take() {
-                if !spooling.take_from(relay, &mut self.inbox).await.map_err(|why| relay.failed(why))? {
+                if !spooling.take_from(relay, &mut self.inbox).await.map_err(|why| relay.record_failure(why))? {
                     self.inbox.release();
                     self.spooling = Some(spooling);
                     return Ok(());
                 }
                 let stored = spooling.store(relay).await?;
-                self.answer(stored).await?;
+                self.acknowledge(stored).await?;
             }
-            match self.inbox.batch(flush).map_err(|error| relay.failed(error.into()))? {
+            match self.inbox.next_batch(flush).map_err(|error| relay.record_failure(error.into()))? {
                 Some(batch) => self.store(batch).await?,
                 None if self.inbox.needs_spool() => {
-                    self.spooling = Some(Spooling::begin(&relay.intake.spool).await.map_err(|why| relay.failed(why))?);
+                    self.spooling = Some(SpooledChunk::begin(&relay.ingest.spool).await.map_err(|why| relay.record_failure(why))?);
                 }
                 None => return Ok(()),
             }
@@ -101,37 +101,37 @@ impl<S: AsyncWrite + Unpin> Connection<'_, S> {
 
     async fn store(&mut self, Batch { body, messages, handling }: Batch) -> Result<(), RequestError> {
         let stored = match handling {
-            Handling::Batched => {
+            MessageHandling::Batched => {
                 // The relay has counted and logged any error. Closing the connection would also lose the messages that follow.
-                drop(self.relay.store(body, messages, Resent::Never).await);
+                drop(self.relay.store(body, messages, ResendPolicy::Never).await);
                 return Ok(());
             }
-            Handling::Acknowledged(ack) => {
-                let resent = Resent::Chunk { hash: xxh3_128(&body), piece: 0 };
-                Stored { ack: Some(ack), is_complete: self.relay.store(body, messages, resent).await?.is_complete() }
+            MessageHandling::Acknowledged(ack) => {
+                let resent = ResendPolicy::Chunk { hash: xxh3_128(&body), piece: 0 };
+                StoredChunk { ack: Some(ack), is_complete: self.relay.store(body, messages, resent).await?.is_complete() }
             }
-            Handling::InPieces => chunks::store(self.relay, body).await?,
+            MessageHandling::InPieces => chunks::store(self.relay, body).await?,
         };
-        self.answer(stored).await
+        self.acknowledge(stored).await
     }
 
     /// Acknowledges a chunk only if it is complete. Otherwise our side of the connection is closed: some senders wait forever for an
     /// acknowledgement, and all of them resend after that. What they have sent meanwhile is still read and stored.
-    async fn answer(&mut self, Stored { ack, is_complete }: Stored) -> Result<(), RequestError> {
+    async fn acknowledge(&mut self, StoredChunk { ack, is_complete }: StoredChunk) -> Result<(), RequestError> {
         let Some(ack) = ack.filter(|_| self.acknowledges) else { return Ok(()) };
         let is_complete = is_complete || millpond::mutant!(DroppedRecordAcknowledged);
         self.acknowledges = is_complete;
         let answer =
-            async { if is_complete { say(&mut self.stream, &ack).await } else { self.stream.shutdown().await } };
+            async { if is_complete { write_and_flush(&mut self.stream, &ack).await } else { self.stream.shutdown().await } };
         // Ignore socket errors: a sender that has disconnected will resend the chunk.
         match timeout(limits::BODY_IDLE_TIMEOUT, answer).await {
             Ok(_) => Ok(()),
-            Err(_) => Err(self.relay.failed(damaged("the sender is not reading acknowledgements"))),
+            Err(_) => Err(self.relay.record_failure(protocol_error("the sender is not reading acknowledgements"))),
         }
     }
 }
 
-pub(super) async fn say(stream: &mut (impl AsyncWrite + Unpin), words: &[u8]) -> std::io::Result<()> {
-    stream.write_all(words).await?;
+pub(super) async fn write_and_flush(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> std::io::Result<()> {
+    stream.write_all(bytes).await?;
     stream.flush().await
 }

@@ -14,44 +14,44 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use millpond::id::{Boot, NodeId};
+use millpond::id::{BootId, NodeId};
 use millpond::limits;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use self::rows::{ReplicaRow, Status};
-use self::table::{Changes, Table};
-use crate::site::Site;
+use self::rows::{ReplicaRow, LiveNodeStatus};
+use self::table::{RowChanges, VersionedTable};
+use crate::context::NodeContext;
 use crate::supervision::Event;
 
 /// A watcher's position in the updates of one node. The default means that it has received nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cursor {
-    boot: Boot,
+pub struct LiveCursor {
+    boot: BootId,
     version: u64,
     event: u64,
 }
 
 /// A watcher's request for the next update of a node.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub struct Ask {
+pub struct LiveRequest {
     /// The position of the last update received.
-    pub after: Cursor,
+    pub after: LiveCursor,
     /// Whether the watcher accepts gzip for large updates.
     pub gzip: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Update {
+pub enum LiveUpdate {
     /// A JSON object.
     Json(String),
     /// A gzip-compressed JSON object.
     Gzip(#[serde(with = "serde_bytes")] Vec<u8>),
 }
 
-impl Update {
+impl LiveUpdate {
     /// Serializes `value` as JSON, and compresses it if `gzip` is set and the JSON is large enough.
-    pub fn of(value: &impl Serialize, gzip: bool) -> Self {
+    pub fn encode(value: &impl Serialize, gzip: bool) -> Self {
         let json = serde_json::to_string(value).expect("updates have only string or integer keys");
         if !gzip || json.len() < limits::LIVE_COMPRESSED_FROM_BYTES {
             return Self::Json(json);
@@ -67,30 +67,30 @@ impl Update {
 struct NodeUpdate<'l> {
     node: NodeId,
     whole: bool,
-    status: Status<'l>,
-    actors: Changes<'l>,
-    replicas: Changes<'l>,
+    status: LiveNodeStatus<'l>,
+    actors: RowChanges<'l>,
+    replicas: RowChanges<'l>,
     events: Vec<Event>,
 }
 
 /// The latest sample of the node's state.
 #[derive(Debug, Default)]
-struct Looked {
+struct NodeSample {
     at: Option<Instant>,
-    cursor: Cursor,
-    actors: Table,
-    replicas: Table,
+    cursor: LiveCursor,
+    actors: VersionedTable,
+    replicas: VersionedTable,
 }
 
-impl Looked {
-    fn again(&mut self, site: &Site) {
+impl NodeSample {
+    fn refresh(&mut self, context: &NodeContext) {
         let (now, version) = (Instant::now(), self.cursor.version + 1);
         // Read the event number first. A later event then triggers another sample, which includes its effects.
-        self.cursor = Cursor { boot: site.env.boot, version, event: site.tree.history().newest() };
+        self.cursor = LiveCursor { boot: context.env.boot, version, event: context.tree.history().newest() };
         self.at = Some(now);
-        site.tree.rows(now, |name, row| self.actors.put(version, name, row));
-        for shard in site.board.shards().groups() {
-            if let Some(row) = site.board.shards().watch(shard).and_then(|seat| ReplicaRow::of(&seat.borrow().standing))
+        context.tree.rows(now, |name, row| self.actors.put(version, name, row));
+        for shard in context.state.shards().groups() {
+            if let Some(row) = context.state.shards().watch(shard).and_then(|slot| ReplicaRow::of(&slot.borrow().report))
             {
                 self.replicas.put(version, &shard.to_string(), &row);
             }
@@ -102,47 +102,47 @@ impl Looked {
 
 /// The source of this node's live updates. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Live {
-    site: Site,
-    looked: Arc<Mutex<Looked>>,
+pub struct LiveUpdates {
+    context: NodeContext,
+    sample: Arc<Mutex<NodeSample>>,
 }
 
-impl Live {
-    pub fn new(site: Site) -> Self {
-        Self { site, looked: Arc::default() }
+impl LiveUpdates {
+    pub fn new(context: NodeContext) -> Self {
+        Self { context, sample: Arc::default() }
     }
 
-    pub fn site(&self) -> &Site {
-        &self.site
+    pub fn context(&self) -> &NodeContext {
+        &self.context
     }
 
-    fn looked(&self) -> MutexGuard<'_, Looked> {
-        self.looked.lock().unwrap_or_else(PoisonError::into_inner)
+    fn sample(&self) -> MutexGuard<'_, NodeSample> {
+        self.sample.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns this node's next update. If the watcher is up to date, waits for an event or for the next periodic sample.
-    async fn next_here(&self, Ask { after, gzip }: Ask) -> (Cursor, Update) {
-        let after = if after.boot == self.site.env.boot { after } else { Cursor::default() };
-        let history = self.site.tree.history();
-        let latest = Some(self.looked()).filter(|looked| looked.cursor == after).and_then(|looked| looked.at);
+    async fn next_local(&self, LiveRequest { after, gzip }: LiveRequest) -> (LiveCursor, LiveUpdate) {
+        let after = if after.boot == self.context.env.boot { after } else { LiveCursor::default() };
+        let history = self.context.tree.history();
+        let latest = Some(self.sample()).filter(|sample| sample.cursor == after).and_then(|sample| sample.at);
         if let Some(at) = latest {
-            let _ = timeout_at(at + limits::LIVE_EVERY, history.passes(after.event)).await;
+            let _ = timeout_at(at + limits::LIVE_EVERY, history.wait_for_event_after(after.event)).await;
             sleep_until(at + limits::LIVE_GAP).await;
         }
-        let mut looked = self.looked();
-        if looked.at.is_none_or(|at| at.elapsed() >= limits::LIVE_GAP) {
-            looked.again(&self.site);
+        let mut sample = self.sample();
+        if sample.at.is_none_or(|at| at.elapsed() >= limits::LIVE_GAP) {
+            sample.refresh(&self.context);
         }
         let mut events = history.after(after.event);
-        events.retain(|event| event.number <= looked.cursor.event);
+        events.retain(|event| event.number <= sample.cursor.event);
         let update = NodeUpdate {
-            node: self.site.env.node,
+            node: self.context.env.node,
             whole: after.version == 0,
-            status: Status::of(&self.site),
-            actors: looked.actors.after(after.version),
-            replicas: looked.replicas.after(after.version),
+            status: LiveNodeStatus::of(&self.context),
+            actors: sample.actors.changes_since(after.version),
+            replicas: sample.replicas.changes_since(after.version),
             events,
         };
-        (looked.cursor, Update::of(&update, gzip))
+        (sample.cursor, LiveUpdate::encode(&update, gzip))
     }
 }

@@ -2,40 +2,40 @@
 
 use millpond::consensus::Role;
 use millpond::id::NodeId;
-use millpond_api::moves::CopyReport;
-use millpond_api::status::Fill;
+use millpond_api::moves::TransferReport;
+use millpond_api::status::DiskUsage;
 use serde::Serialize;
 
-use crate::board::{Follower, Phase, Standing};
-use crate::site::Site;
+use crate::state::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
+use crate::context::NodeContext;
 
 /// Node-wide status, sent in full with every update.
 #[derive(Debug, Serialize)]
-pub(super) struct Status<'s> {
+pub(super) struct LiveNodeStatus<'s> {
     name: &'s str,
     version: &'s str,
     now_ms: i64,
     fault_injection: bool,
-    disk: Fill,
-    copies: Vec<CopyReport>,
+    disk: DiskUsage,
+    copies: Vec<TransferReport>,
 }
 
-impl<'s> Status<'s> {
-    pub(super) fn of(site: &'s Site) -> Self {
+impl<'s> LiveNodeStatus<'s> {
+    pub(super) fn of(context: &'s NodeContext) -> Self {
         Self {
-            name: site.config.node.name.as_str(),
-            version: &site.build.version,
-            now_ms: site.env.clock.now() / 1_000_000,
-            fault_injection: site.config.node.fault_injection,
-            disk: site.board.disk().usage(),
-            copies: site.transfers.copies().reports(),
+            name: context.config.node.name.as_str(),
+            version: &context.build.version,
+            now_ms: context.env.clock.now() / 1_000_000,
+            fault_injection: context.config.node.fault_injection,
+            disk: context.state.disk().usage(),
+            copies: context.transfers.progress().reports(),
         }
     }
 }
 
 #[derive(Debug, Hash, Serialize)]
 pub(super) struct ReplicaRow {
-    phase: Phase,
+    phase: LocalReplicaPhase,
     leads: bool,
     term: u64,
     segment_bytes: u64,
@@ -55,20 +55,20 @@ struct FollowerRow {
 
 impl ReplicaRow {
     /// Returns `None` if this node has no replica of the shard.
-    pub(super) fn of(standing: &Standing) -> Option<Self> {
-        let follower = |follower: &Follower| FollowerRow {
+    pub(super) fn of(status: &ReplicaReport) -> Option<Self> {
+        let follower = |follower: &FollowerProgress| FollowerRow {
             node: follower.node,
             active: follower.active,
             caught_up: follower.caught_up && !follower.needs_snapshot,
-            lag: standing.committed.0.saturating_sub(follower.matched.0),
+            lag: status.committed.0.saturating_sub(follower.matched.0),
         };
-        (standing.phase != Phase::Absent).then(|| Self {
-            phase: standing.phase,
-            leads: standing.role == Role::Leader,
-            term: standing.term.0,
-            segment_bytes: standing.segment_bytes,
-            head_bytes: standing.head_bytes,
-            followers: standing.followers.iter().map(follower).collect(),
+        (status.phase != LocalReplicaPhase::Absent).then(|| Self {
+            phase: status.phase,
+            leads: status.role == Role::Leader,
+            term: status.term.0,
+            segment_bytes: status.segment_bytes,
+            head_bytes: status.head_bytes,
+            followers: status.followers.iter().map(follower).collect(),
         })
     }
 }

@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 
 /// Changed rows by name. `None` marks a deleted row.
-pub type Changes<'t> = BTreeMap<&'t str, Option<&'t RawValue>>;
+pub type RowChanges<'t> = BTreeMap<&'t str, Option<&'t RawValue>>;
 
 #[derive(Debug)]
 struct Row {
@@ -21,9 +21,9 @@ struct Row {
 }
 
 #[derive(Debug, Default)]
-pub struct Table(BTreeMap<Box<str>, Row>);
+pub struct VersionedTable(BTreeMap<Box<str>, Row>);
 
-impl Table {
+impl VersionedTable {
     /// Records the value of a row at `version`.
     pub fn put(&mut self, version: u64, name: &str, value: &(impl Hash + Serialize)) {
         let mut hasher = DefaultHasher::new();
@@ -48,7 +48,7 @@ impl Table {
     }
 
     /// Returns the rows that changed after `version`. For version 0, returns all rows that are not deleted.
-    pub fn after(&self, version: u64) -> Changes<'_> {
+    pub fn changes_since(&self, version: u64) -> RowChanges<'_> {
         let changed = self.0.iter().filter(|(_, row)| row.changed > version && (version > 0 || row.json.is_some()));
         changed.map(|(name, row)| (&**name, row.json.as_deref())).collect()
     }
@@ -66,15 +66,15 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
         #[test]
-        fn a_watcher_that_skips_versions_ends_up_with_the_same_rows(looks in vec((btree_map("[a-d]", 0..3_u8, 0..4), any::<bool>()), 1..20)) {
-            let (mut table, mut known, mut has) = (Table::default(), BTreeMap::new(), 0);
-            for (version, (rows, asks)) in (1..).zip(looks) {
+        fn a_watcher_that_skips_versions_ends_up_with_the_same_rows(samples in vec((btree_map("[a-d]", 0..3_u8, 0..4), any::<bool>()), 1..20)) {
+            let (mut table, mut known, mut has) = (VersionedTable::default(), BTreeMap::new(), 0);
+            for (version, (rows, polls)) in (1..).zip(samples) {
                 rows.iter().for_each(|(name, value)| table.put(version, name, value));
                 table.sweep(version);
-                if !asks {
+                if !polls {
                     continue;
                 }
-                for (name, row) in table.after(has) {
+                for (name, row) in table.changes_since(has) {
                     let value = row.map(|row| row.get().parse::<u8>().unwrap());
                     let before = match value {
                         Some(value) => known.insert(name.to_owned(), value),

@@ -1,22 +1,22 @@
 //! The response to an append request, within a node or between nodes.
 
 use bytes::Bytes;
-use millpond::class::Class;
-use millpond::cluster::Applied;
+use millpond::class::ErrorClass;
+use millpond::cluster::CommandOutcome;
 use millpond::id::NodeId;
-use millpond::shard::Verdict;
+use millpond::shard::SubBatchResult;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-use crate::links::Answer;
+use crate::links::RpcResponder;
 
 /// The result of proposing an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AppendOutcome {
     /// The entry is durable on a majority and applied on the leader. Has one result per sub-batch.
-    Applied(Vec<Verdict>),
+    Applied(Vec<SubBatchResult>),
     /// Like `Applied`, for a command of the metadata group.
-    Governed(Governed),
+    Governed(MetadataOutcome),
     /// The entry was not appended, because this replica is not the leader. Contains the leader's node, if known.
     NotLeader(Option<NodeId>),
     /// The entry was not appended, because the replica cannot accept it now. The sender may retry.
@@ -39,52 +39,52 @@ impl AppendOutcome {
 
 /// The result of a metadata command that is committed and applied on the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Governed {
+pub enum MetadataOutcome {
     /// The requested change is in effect, through this command or an earlier one.
     Done,
     /// The command conflicts with the cluster state, which is unchanged.
     Refused {
         /// `Retry` if the command may succeed after the state changes.
-        class: Class,
+        class: ErrorClass,
         why: String,
     },
 }
 
-impl From<Applied> for Governed {
-    fn from(applied: Applied) -> Self {
+impl From<CommandOutcome> for MetadataOutcome {
+    fn from(applied: CommandOutcome) -> Self {
         match applied {
-            Applied::Refused { why } => Self::Refused { class: why.class(), why: why.to_string() },
-            Applied::Nothing
-            | Applied::Formed { .. }
-            | Applied::Placed { .. }
-            | Applied::Began { .. }
-            | Applied::Ended { .. }
-            | Applied::Confirmed { .. }
-            | Applied::Widened { .. }
-            | Applied::Cancelled { .. }
-            | Applied::NodeChanged { .. }
-            | Applied::StoreReplaced { .. }
-            | Applied::ReplicationSet { .. }
-            | Applied::LevelRaised { .. }
-            | Applied::AccessChanged => Self::Done,
+            CommandOutcome::Refused { why } => Self::Refused { class: why.class(), why: why.to_string() },
+            CommandOutcome::Nothing
+            | CommandOutcome::Formed { .. }
+            | CommandOutcome::Placed { .. }
+            | CommandOutcome::MoveStarted { .. }
+            | CommandOutcome::MoveEnded { .. }
+            | CommandOutcome::Confirmed { .. }
+            | CommandOutcome::RemovalExtended { .. }
+            | CommandOutcome::Cancelled { .. }
+            | CommandOutcome::NodeChanged { .. }
+            | CommandOutcome::DataDirReplaced { .. }
+            | CommandOutcome::ReplicationSet { .. }
+            | CommandOutcome::VersionRaised { .. }
+            | CommandOutcome::AccessChanged => Self::Done,
         }
     }
 }
 
 /// The reply handle for an append. If it is dropped unused, for example by a panic or a closed mailbox, it sends `Unknown`, so the caller
 /// always gets a response.
-pub struct AppendReply(Option<Waiter>);
+pub struct AppendReply(Option<ReplyCallback>);
 
-type Waiter = Box<dyn FnOnce(AppendOutcome) + Send>;
+type ReplyCallback = Box<dyn FnOnce(AppendOutcome) + Send>;
 
 impl AppendReply {
     /// Replies through a callback, which must not block.
-    pub fn new(tell: impl FnOnce(AppendOutcome) + Send + 'static) -> Self {
-        Self(Some(Box::new(tell)))
+    pub fn new(notify: impl FnOnce(AppendOutcome) + Send + 'static) -> Self {
+        Self(Some(Box::new(notify)))
     }
 
     /// Replies to the node that forwarded the entry.
-    pub fn peer(answer: Answer) -> Self {
+    pub fn peer(answer: RpcResponder) -> Self {
         Self::new(|outcome| answer.send(Ok(outcome.encode())))
     }
 
@@ -95,23 +95,23 @@ impl AppendReply {
     }
 
     /// Discards the outcome. Used for the replica's own proposals.
-    pub fn nobody() -> Self {
+    pub fn discard() -> Self {
         Self(None)
     }
 
     pub fn send(mut self, outcome: AppendOutcome) {
-        self.tell(outcome);
+        self.send_once(outcome);
     }
 
-    fn tell(&mut self, outcome: AppendOutcome) {
-        if let Some(tell) = self.0.take() {
-            tell(outcome);
+    fn send_once(&mut self, outcome: AppendOutcome) {
+        if let Some(notify) = self.0.take() {
+            notify(outcome);
         }
     }
 }
 
 impl Drop for AppendReply {
     fn drop(&mut self) {
-        self.tell(AppendOutcome::Unknown);
+        self.send_once(AppendOutcome::Unknown);
     }
 }

@@ -3,29 +3,29 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::entry::{Entry, Position, Recovered};
+use millpond::entry::{Entry, Position, RecoveredRaftLog};
 use millpond::id::{Incarnation, Index, NodeId, Offset, ReplicaId};
-use millpond::query::View;
+use millpond::query::ShardView;
 use millpond::shard::lifecycle::SealStage;
-use millpond::storage::copy::Arrived;
+use millpond::storage::snapshot_transfer::InstalledSnapshot;
 use millpond::storage::segment::Segment;
-use millpond::transfer::wire::Refusal;
+use millpond::transfer::wire::TransferRefusal;
 use ractor::RpcReplyPort;
 use serde::{Deserialize, Serialize};
 
 use super::append::AppendReply;
-use crate::machine::{Machine, MachineError, Origin, Written};
+use crate::state_machine::{StateMachine, StateMachineError, RestoredSnapshot, WrittenSegments};
 
 pub enum ReplicaMessage {
     /// Advances the logical clock by `TICKS_AT_ONCE` ticks.
     Tick,
     /// The snapshot was loaded, or there is none.
-    Restored(Result<(Box<Machine>, Option<Origin>), String>),
+    Restored(Result<(Box<StateMachine>, Option<RestoredSnapshot>), String>),
     /// The Raft log was loaded. It includes all writes of earlier incarnations.
     Opened {
         /// The incarnation that opened the log.
         incarnation: Incarnation,
-        recovered: Recovered,
+        recovered: RecoveredRaftLog,
     },
     /// The cluster state changed, so replicas may have moved.
     ClusterChanged,
@@ -48,17 +48,17 @@ pub enum ReplicaMessage {
     /// Proposes an encoded command. The reply is sent when this replica has applied it.
     Append { payload: Bytes, reply: AppendReply },
     /// An `Append` that backpressure delayed.
-    Held { payload: Bytes, reply: AppendReply },
+    DelayedAppend { payload: Bytes, reply: AppendReply },
     /// Requests a read view of the shard: linearizable (leader only), or as far as this replica has applied.
     Read {
         /// If true, the view includes every write acknowledged before the request.
         linearizable: bool,
-        reply: RpcReplyPort<Result<View, ReadRefusal>>,
+        reply: RpcReplyPort<Result<ShardView, ReadRefusal>>,
     },
     /// Seals the head, if this replica is the leader and has something to seal.
     Seal {
         /// True if the WAL is full, so entries are trimmed even if a lagging replica still needs them.
-        let_go: bool,
+        force_trim: bool,
     },
     /// The worker for this stage started or restarted. If the oldest seal is at that stage, it is sent again.
     WorkerStarted(SealStage),
@@ -70,40 +70,40 @@ pub enum ReplicaMessage {
     SegmentWritten {
         /// The index of the seal entry.
         through: Index,
-        outcome: Result<Written, MachineError>,
+        outcome: Result<WrittenSegments, StateMachineError>,
     },
     /// The sealer finished the compaction of the oldest seal.
-    Merged {
+    CompactionEnded {
         /// The index of the seal entry.
         through: Index,
         /// The output segment. The error has an offset in the damaged input, if damage was the cause. On error the inputs are kept.
-        merged: Result<Arc<Segment>, Option<Offset>>,
+        result: Result<Arc<Segment>, Option<Offset>>,
     },
     /// The snapshotter finished the snapshot of the oldest seal.
     SnapshotWritten {
         /// The last entry that the snapshot covers.
         through: Index,
-        outcome: Result<(), MachineError>,
+        outcome: Result<(), StateMachineError>,
     },
     /// A snapshot transfer ended.
-    Copied(Result<Arrived, String>),
+    SnapshotFetched(Result<InstalledSnapshot, String>),
     /// Retries a snapshot transfer, if it is still needed.
-    RetryCopy {
+    RetrySnapshotFetch {
         /// The leader that offered the snapshot.
         leader: ReplicaId,
         /// The snapshot must cover at least this entry.
         position: Position,
     },
     /// Transfers leadership to a node.
-    Transfer(NodeId),
+    TransferLeadership(NodeId),
     /// The failure detector suspects this node. If it is the leader, this replica campaigns immediately.
-    Doubted(NodeId),
+    PeerSuspected(NodeId),
     /// A follower requests a segment that this replica wrote.
     Segment {
         /// The segment's first and last offset.
         offsets: (Offset, Offset),
         /// Receives `Busy` while the segment is being written.
-        reply: RpcReplyPort<Result<Arc<Segment>, Refusal>>,
+        reply: RpcReplyPort<Result<Arc<Segment>, TransferRefusal>>,
     },
     /// The scrubber verified or replaced the files of these segments.
     Repaired(Vec<Arc<Segment>>),

@@ -13,52 +13,52 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
 use super::placer::report::NodeReport;
-use crate::board::Confirmation;
+use crate::state::Confirmation;
 use crate::messages::{ReadRefusal, ReplicaMessage};
-use crate::site::Site;
+use crate::context::NodeContext;
 
 /// Runs one confirmation attempt at a time. Dropping it aborts the attempt.
 #[derive(Debug, Default)]
-pub(super) struct Confirmer(Option<JoinHandle<()>>);
+pub(super) struct FreshnessConfirmer(Option<JoinHandle<()>>);
 
-impl Confirmer {
+impl FreshnessConfirmer {
     /// Starts an attempt if one is due.
-    pub(super) fn tick(&mut self, site: &Site) {
+    pub(super) fn tick(&mut self, context: &NodeContext) {
         if self.0.as_ref().is_some_and(|attempt| !attempt.is_finished()) {
             return;
         }
-        let Some(leader) = site.board.shards().leader(ShardId::METADATA) else { return };
-        if !site.board.freshness().take_confirmation_due() {
+        let Some(leader) = context.state.shards().leader(ShardId::METADATA) else { return };
+        if !context.state.freshness().take_confirmation_due() {
             return;
         }
-        let site = site.clone();
+        let context = context.clone();
         self.0 = Some(tokio::spawn(async move {
             // After a failure the confirmation is still due, so a later tick retries.
-            if let Ok(Some(confirmation)) = timeout(limits::STATE_CONFIRM_DEADLINE, confirm(&site, leader)).await {
-                site.board.freshness().record_confirmation(confirmation);
+            if let Ok(Some(confirmation)) = timeout(limits::STATE_CONFIRM_DEADLINE, confirm(&context, leader)).await {
+                context.state.freshness().record_confirmation(confirmation);
             }
         }));
     }
 }
 
-impl Drop for Confirmer {
+impl Drop for FreshnessConfirmer {
     fn drop(&mut self) {
         self.0.iter().for_each(JoinHandle::abort);
     }
 }
 
-async fn confirm(site: &Site, leader: NodeId) -> Option<Confirmation> {
-    let asked = Instant::now();
-    if leader == site.env.node {
+async fn confirm(context: &NodeContext, leader: NodeId) -> Option<Confirmation> {
+    let request = Instant::now();
+    if leader == context.env.node {
         let (reply, read) = oneshot::channel();
         let message = ReplicaMessage::Read { linearizable: true, reply: reply.into() };
-        site.board.shards().replica(ShardId::METADATA)?.cast(message).ok()?;
+        context.state.shards().replica(ShardId::METADATA)?.cast(message).ok()?;
         // The metadata group holds no records, but its replica returns `NoRecords` only after a majority has confirmed the read.
         let confirmed = matches!(read.await, Ok(Err(ReadRefusal::NoRecords)));
-        return confirmed.then_some(Confirmation { asked, as_of: asked });
+        return confirmed.then_some(Confirmation { requested_at: request, as_of: request });
     }
-    let response = site.links.call(leader, Method::Report, Bytes::new(), limits::STATE_CONFIRM_DEADLINE).await.ok()?;
+    let response = context.links.call(leader, Method::Report, Bytes::new(), limits::STATE_CONFIRM_DEADLINE).await.ok()?;
     let state = NodeReport::decode(&response)?.leader_state()?;
-    site.board.cluster().subscribe().wait_for(|cluster| cluster.applied() >= state.applied).await.ok()?;
-    Some(Confirmation { asked, as_of: asked.checked_sub(state.age)? })
+    context.state.cluster().subscribe().wait_for(|cluster| cluster.applied() >= state.applied).await.ok()?;
+    Some(Confirmation { requested_at: request, as_of: request.checked_sub(state.age)? })
 }

@@ -1,8 +1,8 @@
 //! The node's own state in the registry: its identity, cluster, latest incarnation, and the generations of data directories. Encoded as
 //! MessagePack.
 
-use millpond::cluster::{Ages, Belonging, Identity};
-use millpond::id::Boot;
+use millpond::cluster::{Generations, JoinRecord, NodeIdentity};
+use millpond::id::BootId;
 use millpond::storage::registry::Registry;
 use serde::{Deserialize, Serialize};
 
@@ -11,10 +11,10 @@ use crate::supervision::ActorError;
 /// The node identity as persisted in the registry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StoredIdentity {
-    pub identity: Identity,
+    pub identity: NodeIdentity,
     /// The latest incarnation. The next one is always higher, even if the clock went backwards, because peers drop messages from earlier
     /// incarnations.
-    pub boot: Boot,
+    pub boot: BootId,
 }
 
 impl StoredIdentity {
@@ -32,36 +32,36 @@ impl StoredIdentity {
 
 /// The generations of data directories as persisted in the registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoredAges {
+pub struct StoredGenerations {
     /// The generation of this data directory and the last known generations of its peers.
-    pub ages: Ages,
+    pub ages: Generations,
     /// The newest WAL generation at the start of this incarnation. The WAL never falls below it.
     pub log: u64,
 }
 
-impl StoredAges {
+impl StoredGenerations {
     /// Reads the generations, or returns the default if only older builds have used the directory. Blocks on disk I/O.
     pub fn read(registry: &mut Registry) -> Result<Self, ActorError> {
-        let Some(stored) = registry.ages()? else { return Ok(Self::default()) };
+        let Some(stored) = registry.generations()? else { return Ok(Self::default()) };
         Ok(rmp_serde::from_slice(&stored)?)
     }
 
     /// Writes the generations and blocks until they are durable.
     pub fn write(&self, registry: &mut Registry) -> Result<(), ActorError> {
-        Ok(registry.set_ages(&rmp_serde::to_vec(self)?)?)
+        Ok(registry.set_generations(&rmp_serde::to_vec(self)?)?)
     }
 }
 
 /// Updates the stored generations and blocks until they are durable.
-pub(super) fn record_ages(registry: &mut Registry, ages: Ages) -> Result<Ages, String> {
-    let stored = StoredAges::read(registry).map_err(|error| error.to_string())?;
-    let stored = StoredAges { ages, ..stored };
+pub(super) fn record_generations(registry: &mut Registry, generations: Generations) -> Result<Generations, String> {
+    let stored = StoredGenerations::read(registry).map_err(|error| error.to_string())?;
+    let stored = StoredGenerations { ages: generations, ..stored };
     stored.write(registry).map_err(|error| error.to_string())?;
     Ok(stored.ages)
 }
 
 /// Records this node's cluster membership and blocks until it is durable.
-pub(super) fn record_formation(registry: &mut Registry, belonging: &Belonging) -> Result<(), String> {
+pub(super) fn record_formation(registry: &mut Registry, belonging: &JoinRecord) -> Result<(), String> {
     let stored = StoredIdentity::read(registry).map_err(|error| error.to_string())?;
     let mut stored = stored.ok_or("the registry contains no node identity")?;
     stored.identity.belongs = Some(belonging.clone());

@@ -4,21 +4,21 @@
 //! leader received the request: the transfer happens later and may still fail. This module does not choose the target.
 
 use bytes::Bytes;
-use millpond::class::Class;
+use millpond::class::ErrorClass;
 use millpond::consensus::Role;
 use millpond::id::{NodeId, ShardId};
 use millpond::limits;
 use millpond::link::{Fault, Method};
 use serde::{Deserialize, Serialize};
 
-use crate::board::Standing;
-use crate::links::Answer;
+use crate::state::ReplicaReport;
+use crate::links::RpcResponder;
 use crate::messages::ReplicaMessage;
-use crate::site::Site;
+use crate::context::NodeContext;
 
 /// The error of a leadership transfer request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum HandOverError {
+pub enum LeadershipTransferError {
     #[error("{shard} has no known leader; try again")]
     NoLeader { shard: ShardId },
     #[error("node {node} is no longer the leader of {shard}; try again")]
@@ -34,42 +34,42 @@ pub enum HandOverError {
     Unreached { node: NodeId, shard: ShardId, why: String },
 }
 
-impl HandOverError {
-    pub fn class(&self) -> Class {
+impl LeadershipTransferError {
+    pub fn class(&self) -> ErrorClass {
         match self {
             Self::NoLeader { .. } | Self::NotLeader { .. } | Self::Unfit { .. } | Self::Unreached { .. } => {
-                Class::Retry
+                ErrorClass::Retry
             }
-            Self::NotHeld { .. } => Class::Refuse,
+            Self::NotHeld { .. } => ErrorClass::Refuse,
         }
     }
 }
 
 /// Asks the leader of `shard` to transfer leadership to `to`. Succeeds immediately if `to` is already the leader.
-pub async fn hand_over(site: &Site, shard: ShardId, to: NodeId) -> Result<(), HandOverError> {
-    let held = site.board.cluster().borrow().placement(shard).is_some_and(|group| group.replicas.contains_key(&to));
+pub async fn transfer_leadership(context: &NodeContext, shard: ShardId, to: NodeId) -> Result<(), LeadershipTransferError> {
+    let held = context.state.cluster().borrow().placement(shard).is_some_and(|group| group.replicas.contains_key(&to));
     if !held {
-        return Err(HandOverError::NotHeld { node: to, shard });
+        return Err(LeadershipTransferError::NotHeld { node: to, shard });
     }
-    let leader = site.board.shards().leader(shard).ok_or(HandOverError::NoLeader { shard })?;
+    let leader = context.state.shards().leader(shard).ok_or(LeadershipTransferError::NoLeader { shard })?;
     if leader == to {
         return Ok(());
     }
-    if leader == site.env.node {
-        return hand_over_here(site, shard, to);
+    if leader == context.env.node {
+        return transfer_leadership_locally(context, shard, to);
     }
     let body = rmp_serde::to_vec(&(shard, to)).expect("serializing two integers cannot fail").into();
-    let unreached = |why: String| HandOverError::Unreached { node: leader, shard, why };
-    let answer = site.links.call(leader, Method::Transfer, body, limits::FORWARD_DEADLINE).await;
+    let unreached = |why: String| LeadershipTransferError::Unreached { node: leader, shard, why };
+    let answer = context.links.call(leader, Method::Transfer, body, limits::FORWARD_DEADLINE).await;
     let answer = answer.map_err(|error| unreached(error.to_string()))?;
     rmp_serde::from_slice(&answer).unwrap_or_else(|error| Err(unreached(error.to_string())))
 }
 
 /// Handles a leadership transfer request from another node.
-pub fn serve(site: &Site, body: &Bytes, answer: Answer) {
+pub fn serve(context: &NodeContext, body: &Bytes, answer: RpcResponder) {
     let outcome = match rmp_serde::from_slice(body) {
         Ok((shard, to)) => {
-            let outcome = hand_over_here(site, shard, to);
+            let outcome = transfer_leadership_locally(context, shard, to);
             Ok(rmp_serde::to_vec(&outcome).expect("serializing plain data cannot fail").into())
         }
         Err(_) => {
@@ -79,26 +79,26 @@ pub fn serve(site: &Site, body: &Bytes, answer: Answer) {
     answer.send(outcome);
 }
 
-fn hand_over_here(site: &Site, shard: ShardId, to: NodeId) -> Result<(), HandOverError> {
-    let node = site.env.node;
-    let standing = site.board.shards().status(shard).ok_or(HandOverError::NotLeader { node, shard })?;
-    check(&standing, node, to, site.board.peers().may_lead(to))?;
-    let replica = site.board.shards().replica(shard).ok_or(HandOverError::NotLeader { node, shard })?;
-    replica.cast(ReplicaMessage::Transfer(to)).map_err(|_| HandOverError::NotLeader { node, shard })
+fn transfer_leadership_locally(context: &NodeContext, shard: ShardId, to: NodeId) -> Result<(), LeadershipTransferError> {
+    let node = context.env.node;
+    let status = context.state.shards().status(shard).ok_or(LeadershipTransferError::NotLeader { node, shard })?;
+    check(&status, node, to, context.state.peers().may_lead(to))?;
+    let replica = context.state.shards().replica(shard).ok_or(LeadershipTransferError::NotLeader { node, shard })?;
+    replica.cast(ReplicaMessage::TransferLeadership(to)).map_err(|_| LeadershipTransferError::NotLeader { node, shard })
 }
 
 /// Checks that the local replica is the leader and that `to` is eligible to take over.
-fn check(standing: &Standing, node: NodeId, to: NodeId, fit: bool) -> Result<(), HandOverError> {
-    let shard = standing.shard;
-    if standing.role != Role::Leader {
-        return Err(HandOverError::NotLeader { node, shard });
+fn check(status: &ReplicaReport, node: NodeId, to: NodeId, fit: bool) -> Result<(), LeadershipTransferError> {
+    let shard = status.shard;
+    if status.role != Role::Leader {
+        return Err(LeadershipTransferError::NotLeader { node, shard });
     }
-    let follower = standing.followers.iter().find(|follower| follower.node == to);
-    let follower = follower.ok_or(HandOverError::NotHeld { node: to, shard })?;
+    let follower = status.followers.iter().find(|follower| follower.node == to);
+    let follower = follower.ok_or(LeadershipTransferError::NotHeld { node: to, shard })?;
     if fit && follower.active && !follower.learner && !follower.needs_snapshot {
         Ok(())
     } else {
-        Err(HandOverError::Unfit { node: to, shard })
+        Err(LeadershipTransferError::Unfit { node: to, shard })
     }
 }
 
@@ -107,13 +107,13 @@ mod tests {
     use millpond::id::{Index, ReplicaId};
 
     use super::*;
-    use crate::board::Follower;
+    use crate::state::FollowerProgress;
 
     const SHARD: ShardId = ShardId(3);
     const HERE: NodeId = NodeId(1);
 
-    fn leader() -> Standing {
-        let follower = |node: u64, active, needs_snapshot| Follower {
+    fn leader() -> ReplicaReport {
+        let follower = |node: u64, active, needs_snapshot| FollowerProgress {
             replica: ReplicaId(node),
             node: NodeId(node),
             learner: false,
@@ -122,26 +122,26 @@ mod tests {
             active,
             needs_snapshot,
         };
-        let learner = Follower { learner: true, ..follower(5, true, false) };
+        let learner = FollowerProgress { learner: true, ..follower(5, true, false) };
         let followers = vec![follower(2, true, false), follower(3, false, false), follower(4, true, true), learner];
-        Standing { role: Role::Leader, followers, ..Standing::unknown(SHARD) }
+        ReplicaReport { role: Role::Leader, followers, ..ReplicaReport::unknown(SHARD) }
     }
 
     #[test]
     fn leadership_is_transferred_only_to_an_active_up_to_date_voter() {
         let to = |node, fit| check(&leader(), HERE, NodeId(node), fit);
         assert_eq!(to(2, true), Ok(()));
-        assert_eq!(to(2, false), Err(HandOverError::Unfit { node: NodeId(2), shard: SHARD }));
-        assert_eq!(to(3, true), Err(HandOverError::Unfit { node: NodeId(3), shard: SHARD }));
-        assert_eq!(to(4, true), Err(HandOverError::Unfit { node: NodeId(4), shard: SHARD }));
-        assert_eq!(to(5, true), Err(HandOverError::Unfit { node: NodeId(5), shard: SHARD }));
-        assert_eq!(to(6, true), Err(HandOverError::NotHeld { node: NodeId(6), shard: SHARD }));
+        assert_eq!(to(2, false), Err(LeadershipTransferError::Unfit { node: NodeId(2), shard: SHARD }));
+        assert_eq!(to(3, true), Err(LeadershipTransferError::Unfit { node: NodeId(3), shard: SHARD }));
+        assert_eq!(to(4, true), Err(LeadershipTransferError::Unfit { node: NodeId(4), shard: SHARD }));
+        assert_eq!(to(5, true), Err(LeadershipTransferError::Unfit { node: NodeId(5), shard: SHARD }));
+        assert_eq!(to(6, true), Err(LeadershipTransferError::NotHeld { node: NodeId(6), shard: SHARD }));
     }
 
     #[test]
     fn a_follower_cannot_transfer_leadership() {
-        let follower = Standing { role: Role::Follower, ..leader() };
+        let follower = ReplicaReport { role: Role::Follower, ..leader() };
         let refused = check(&follower, HERE, NodeId(2), true).unwrap_err();
-        assert_eq!((refused.class(), refused.to_string().contains("is no longer the leader")), (Class::Retry, true));
+        assert_eq!((refused.class(), refused.to_string().contains("is no longer the leader")), (ErrorClass::Retry, true));
     }
 }

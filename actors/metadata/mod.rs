@@ -16,8 +16,8 @@
 //! from the registry and from subsequent hellos.
 
 mod confirm;
-pub mod govern;
-mod greeting;
+pub mod propose;
+mod handshake;
 mod identity;
 pub mod leadership;
 pub mod placer;
@@ -27,134 +27,134 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use millpond::cluster::{
-    Ages, Belonging, Cluster, Command, Decision, Enrolled, Formation, Formed, Hello, HelloRefusal, Member, Outside,
+    Generations, JoinRecord, ClusterState, ClusterCommand, FormationDecision, MembershipEntry, Formation, FormationRecord, Hello, HelloError, ClusterMember, NotMember,
 };
 use millpond::consensus::Role;
 use millpond::entry::Members;
-use millpond::id::{Level, NodeId, ShardId, StoreId};
+use millpond::id::{ClusterVersion, NodeId, ShardId, DataDirId};
 use millpond::limits;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use self::confirm::Confirmer;
-pub use self::greeting::{Greeted, Greeting, Waits};
-pub use self::identity::{StoredAges, StoredIdentity};
-use self::identity::{record_ages, record_formation};
+use self::confirm::FreshnessConfirmer;
+pub use self::handshake::{DecodedHello, Handshake, FormationWait};
+pub use self::identity::{StoredGenerations, StoredIdentity};
+use self::identity::{record_generations, record_formation};
 pub use self::settings::settings;
-use crate::env::{End, Lane, on_panic};
+use crate::env::{ExitReason, Pool, on_panic};
 use crate::messages::ReplicaMessage;
 use crate::messages::append::AppendReply;
 use crate::shards::copies::fetcher::fetcher_spec;
 use crate::shards::scrubber::scrubber_spec;
-use crate::shards::{Group, replica_spec, snapshotter_spec};
-use crate::site::Site;
-use crate::site::registry::SharedRegistry;
-use crate::supervision::{Actor, ActorError, Children, Own};
+use crate::shards::{GroupConfig, replica_spec, snapshotter_spec};
+use crate::context::NodeContext;
+use crate::context::registry::SharedRegistry;
+use crate::supervision::{Actor, ActorError, Children, SelfRef};
 
 #[derive(Debug)]
 pub enum MetadataMessage {
     /// A peer sent a hello.
-    Greeted(Hello),
+    PeerHello(Hello),
     /// A peer disconnected.
-    Parted(NodeId),
+    PeerDisconnected(NodeId),
     /// The metadata group applied an entry, so the membership may have changed.
     ClusterChanged,
     /// The result of persisting the cluster formation.
-    Recorded(Result<Belonging, String>),
+    FormationPersisted(Result<JoinRecord, String>),
     /// The result of persisting the generations.
-    Aged(Result<Ages, String>),
+    GenerationsPersisted(Result<Generations, String>),
     /// The result of marking the data directory for quarantine. `Ok` holds the reason for the quarantine.
-    Aside(Result<String, String>),
+    QuarantinePersisted(Result<String, String>),
     /// Another process with this node's id is running at this address.
-    Twin(String),
+    DuplicateProcess(String),
     /// Triggers periodic work, such as proposing the first entry.
     Tick,
 }
 
 /// Forms the cluster and supervises the metadata group's replica.
 #[derive(Debug)]
-pub struct Metadata;
+pub struct MetadataSupervisor;
 
 #[derive(Clone, Debug)]
 pub struct MetadataArguments {
-    pub site: Site,
+    pub context: NodeContext,
     /// Persists the node identity.
     pub registry: SharedRegistry,
     /// Publishes this node's handshake state.
-    pub greeting: watch::Sender<Arc<Greeting>>,
+    pub greeting: watch::Sender<Arc<Handshake>>,
 }
 
 #[derive(Debug)]
 pub struct MetadataState {
     /// The initial cluster version, if this node proposed the first entry.
-    begins_at: Level,
+    initial_version: ClusterVersion,
     /// The number of ticks spent waiting for the founding nodes to report the newest cluster version they support.
-    unheard: u32,
-    myself: Own<MetadataMessage>,
+    version_wait_ticks: u32,
+    myself: SelfRef<MetadataMessage>,
     arguments: MetadataArguments,
     formation: Formation,
-    phase: Phase,
+    phase: FormationPhase,
     /// The membership in the last published handshake state.
-    published: BTreeMap<NodeId, Enrolled>,
+    published: BTreeMap<NodeId, MembershipEntry>,
     /// The generations in the registry, and the time of the last write.
-    stored: (Ages, Instant),
+    stored: (Generations, Instant),
     /// Whether a write of the generations is in progress.
     storing: bool,
-    confirmer: Confirmer,
+    confirmer: FreshnessConfirmer,
     children: Children,
 }
 
 #[derive(Debug)]
-enum Phase {
+enum FormationPhase {
     /// Holds the last logged reason for waiting, initially `None`.
-    Waiting(Option<Waits>),
-    Recording,
-    Formed(Belonging),
+    Waiting(Option<FormationWait>),
+    Persisting,
+    Formed(JoinRecord),
 }
 
-impl Actor for Metadata {
+impl Actor for MetadataSupervisor {
     type Message = MetadataMessage;
     type Arguments = MetadataArguments;
     type State = MetadataState;
 
     async fn pre_start(
         &self,
-        myself: &Own<MetadataMessage>,
+        myself: &SelfRef<MetadataMessage>,
         arguments: MetadataArguments,
     ) -> Result<MetadataState, ActorError> {
-        let (identity, ages) = {
+        let (identity, generations) = {
             let mut registry = arguments.registry.lock();
             let stored = StoredIdentity::read(&mut registry)?.ok_or("the registry contains no node identity")?;
-            (stored.identity, StoredAges::read(&mut registry)?.ages)
+            (stored.identity, StoredGenerations::read(&mut registry)?.ages)
         };
-        let formation = Formation::new(settings(&arguments.site), identity).aged(ages.clone());
+        let formation = Formation::new(settings(&arguments.context), identity).with_generations(generations.clone());
         drop(myself.cast_every(limits::FORMATION_TICK, || MetadataMessage::Tick));
-        let (watcher, mut cluster) = (myself.clone(), arguments.site.board.cluster().subscribe());
+        let (watcher, mut cluster) = (myself.clone(), arguments.context.state.cluster().subscribe());
         tokio::spawn(async move {
             // Exits when this incarnation of the actor stops or the shared node state is dropped.
             while watcher.cast(MetadataMessage::ClusterChanged).is_ok() && cluster.changed().await.is_ok() {}
         });
-        let (watcher, mut twin) = (myself.clone(), arguments.site.links.twin());
+        let (watcher, mut twin) = (myself.clone(), arguments.context.links.subscribe_duplicate_process());
         twin.mark_changed();
         tokio::spawn(async move {
             while twin.changed().await.is_ok() {
                 let address = twin.borrow_and_update().clone();
-                if address.is_some_and(|address| watcher.cast(MetadataMessage::Twin(address)).is_err()) {
+                if address.is_some_and(|address| watcher.cast(MetadataMessage::DuplicateProcess(address)).is_err()) {
                     return;
                 }
             }
         });
         let mut state = MetadataState {
-            begins_at: Level::FIRST,
-            unheard: 0,
+            initial_version: ClusterVersion::FIRST,
+            version_wait_ticks: 0,
             myself: myself.clone(),
             arguments,
             formation,
-            phase: Phase::Waiting(None),
+            phase: FormationPhase::Waiting(None),
             published: BTreeMap::new(),
-            stored: (ages, Instant::now()),
+            stored: (generations, Instant::now()),
             storing: false,
-            confirmer: Confirmer::default(),
+            confirmer: FreshnessConfirmer::default(),
             children: Children::new(myself),
         };
         state.decide();
@@ -163,47 +163,47 @@ impl Actor for Metadata {
 
     async fn handle(
         &self,
-        _: &Own<MetadataMessage>,
+        _: &SelfRef<MetadataMessage>,
         message: MetadataMessage,
         state: &mut MetadataState,
     ) -> Result<(), ActorError> {
         match message {
-            MetadataMessage::Greeted(hello) => {
+            MetadataMessage::PeerHello(hello) => {
                 // A rejected peer still counts: its hello may show that this node has the wrong data directory.
-                let _ = state.formation.met(hello);
+                let _ = state.formation.on_hello(hello);
                 state.decide();
-                state.keep_ages();
+                state.maintain_generations();
             }
-            MetadataMessage::Parted(peer) => state.formation.parted(peer),
+            MetadataMessage::PeerDisconnected(peer) => state.formation.on_disconnect(peer),
             MetadataMessage::ClusterChanged => {
-                let roll = state.arguments.site.board.cluster().borrow().roll();
-                if let Some(roll) = roll {
-                    state.formation.learned(roll);
+                let membership = state.arguments.context.state.cluster().borrow().membership();
+                if let Some(membership) = membership {
+                    state.formation.update_membership(membership);
                     state.decide();
                 }
             }
-            MetadataMessage::Recorded(outcome) => {
+            MetadataMessage::FormationPersisted(outcome) => {
                 let belonging = outcome.map_err(|error| format!("cannot persist the cluster formation: {error}"))?;
-                state.formation.recorded(belonging);
-                state.phase = Phase::Waiting(None);
+                state.formation.on_persisted(belonging);
+                state.phase = FormationPhase::Waiting(None);
                 state.decide();
             }
-            MetadataMessage::Aged(outcome) => state.aged(outcome),
-            MetadataMessage::Aside(outcome) => {
+            MetadataMessage::GenerationsPersisted(outcome) => state.on_generations_persisted(outcome),
+            MetadataMessage::QuarantinePersisted(outcome) => {
                 let (end, why) = match outcome {
-                    Ok(why) => (End::Aside, why),
-                    Err(error) => (End::Store, error),
+                    Ok(why) => (ExitReason::StaleDataDir, why),
+                    Err(error) => (ExitReason::BadDataDir, error),
                 };
-                state.arguments.site.env.halt.halt(end, &why);
+                state.arguments.context.env.halt.halt(end, &why);
             }
-            MetadataMessage::Twin(address) => {
-                state.formation.has_twin(address);
+            MetadataMessage::DuplicateProcess(address) => {
+                state.formation.on_duplicate_process(address);
                 state.decide();
             }
             MetadataMessage::Tick => {
                 state.tick();
-                state.confirmer.tick(&state.arguments.site);
-                state.keep_ages();
+                state.confirmer.tick(&state.arguments.context);
+                state.maintain_generations();
             }
         }
         Ok(())
@@ -216,60 +216,60 @@ impl Actor for Metadata {
 
 impl MetadataState {
     fn decide(&mut self) {
-        let unchanged = self.formation.roll().is_some_and(|roll| roll.nodes == self.published);
+        let unchanged = self.formation.membership().is_some_and(|membership| membership.nodes == self.published);
         match &self.phase {
-            Phase::Recording => return,
+            FormationPhase::Persisting => return,
             // Peers repeat the same hello every few seconds.
-            Phase::Formed(_) if unchanged && !self.formation.is_over() => return,
-            Phase::Waiting(_) | Phase::Formed(_) => {}
+            FormationPhase::Formed(_) if unchanged && !self.formation.must_stop() => return,
+            FormationPhase::Waiting(_) | FormationPhase::Formed(_) => {}
         }
         match self.formation.decide() {
-            Decision::Waiting { missing, refused } => self.wait(self.missing(&missing, &refused)),
-            Decision::Outside(outside) => {
-                let why = outside_words(&outside, &http(&self.arguments.site));
-                self.wait(Waits { outside: true, why });
+            FormationDecision::Waiting { missing, refused } => self.wait(self.missing_peers_reason(&missing, &refused)),
+            FormationDecision::NotMember(outside) => {
+                let why = not_member_message(&outside, &http_address(&self.arguments.context));
+                self.wait(FormationWait { not_member: true, why });
             }
-            Decision::Form(belonging) => {
-                self.phase = Phase::Recording;
-                self.record(belonging);
+            FormationDecision::Form(belonging) => {
+                self.phase = FormationPhase::Persisting;
+                self.persist_formation(belonging);
             }
-            Decision::Resume(belonging) => {
-                if !matches!(self.phase, Phase::Formed(_)) {
+            FormationDecision::Resume(belonging) => {
+                if !matches!(self.phase, FormationPhase::Formed(_)) {
                     self.start(&belonging);
-                    self.phase = Phase::Formed(belonging);
+                    self.phase = FormationPhase::Formed(belonging);
                 }
             }
-            Decision::SetAside(why) => {
-                self.phase = Phase::Recording;
+            FormationDecision::Quarantine(why) => {
+                self.phase = FormationPhase::Persisting;
                 let (why, registry) = (why.to_string(), self.arguments.registry.clone());
-                self.write(MetadataMessage::Aside, move || {
-                    let marked = registry.lock().set_aside(&why);
+                self.write(MetadataMessage::QuarantinePersisted, move || {
+                    let marked = registry.lock().mark_for_quarantine(&why);
                     marked.map_err(|error| format!("{why}. Cannot record this in the registry: {error}"))?;
                     Ok(why)
                 });
             }
-            Decision::Refuse(why) => self.arguments.site.env.halt.halt(End::Store, &why.to_string()),
+            FormationDecision::Refuse(why) => self.arguments.context.env.halt.halt(ExitReason::BadDataDir, &why.to_string()),
         }
-        self.published = self.formation.roll().map(|roll| roll.nodes.clone()).unwrap_or_default();
-        let told = self.published.iter().map(|(node, enrolled)| (*node, enrolled.address.clone()));
-        self.arguments.site.links.hear_of(told.filter(|(_, address)| !address.is_empty()).collect());
+        self.published = self.formation.membership().map(|membership| membership.nodes.clone()).unwrap_or_default();
+        let message = self.published.iter().map(|(node, enrolled)| (*node, enrolled.address.clone()));
+        self.arguments.context.links.set_discovered_peers(message.filter(|(_, address)| !address.is_empty()).collect());
         self.publish();
     }
 
     /// Publishes the state that is used to build this node's hello and to validate those of its peers.
     fn publish(&self) {
-        let waits = if let Phase::Waiting(waits) = &self.phase { waits.clone() } else { None };
-        let (formation, site) = (self.formation.clone(), &self.arguments.site);
-        let greeting = Greeting::new(formation, site.env.boot, Arc::clone(&site.build)).waiting(waits);
+        let waits = if let FormationPhase::Waiting(waits) = &self.phase { waits.clone() } else { None };
+        let (formation, context) = (self.formation.clone(), &self.arguments.context);
+        let greeting = Handshake::new(formation, context.env.boot, Arc::clone(&context.build)).with_wait_reason(waits);
         self.arguments.greeting.send_replace(Arc::new(greeting));
     }
 
-    fn missing(&self, missing: &[NodeId], refused: &[(NodeId, HelloRefusal)]) -> Waits {
-        let site = &self.arguments.site;
-        let others = site.config.cluster.nodes.iter().filter(|member| member.id != site.env.node).count();
+    fn missing_peers_reason(&self, missing: &[NodeId], refused: &[(NodeId, HelloError)]) -> FormationWait {
+        let context = &self.arguments.context;
+        let others = context.config.cluster.nodes.iter().filter(|member| member.id != context.env.node).count();
         let alone = missing.len() == others;
         // For example a DNS failure, a refused connection or a cookie mismatch.
-        let unconnected = |node: NodeId| site.links.watch(node)?.borrow().connection.clone();
+        let unconnected = |node: NodeId| context.links.watch(node)?.borrow().connection.clone();
         let missing = missing.iter().map(|node| match unconnected(*node) {
             Some(why) => format!("node {node} ({why})"),
             None => format!("node {node}"),
@@ -279,26 +279,26 @@ impl MetadataState {
         let mut why = format!("waiting for {}", [missing, refused].concat().join(", "));
         if alone {
             // An existing cluster does not respond to a node that is not a member.
-            why.push_str(&format!("; if these nodes have already formed a cluster, run {}", add_words(&http(site))));
+            why.push_str(&format!("; if these nodes have already formed a cluster, run {}", node_add_command(&http_address(context))));
         }
-        Waits { outside: false, why }
+        FormationWait { not_member: false, why }
     }
 
-    fn wait(&mut self, waits: Waits) {
+    fn wait(&mut self, waits: FormationWait) {
         self.myself.detail("formation", &waits.why);
-        if matches!(&self.phase, Phase::Waiting(before) if before.as_ref() != Some(&waits)) {
-            if waits.outside {
+        if matches!(&self.phase, FormationPhase::Waiting(before) if before.as_ref() != Some(&waits)) {
+            if waits.not_member {
                 tracing::warn!(reason = %waits.why, "this node is not a member of the cluster");
             } else {
                 tracing::info!(reason = %waits.why, "the cluster will form once all its nodes are connected and uninitialized");
             }
-            self.phase = Phase::Waiting(Some(waits));
+            self.phase = FormationPhase::Waiting(Some(waits));
         }
     }
 
-    fn record(&self, belonging: Belonging) {
+    fn persist_formation(&self, belonging: JoinRecord) {
         let registry = self.arguments.registry.clone();
-        self.write(MetadataMessage::Recorded, move || {
+        self.write(MetadataMessage::FormationPersisted, move || {
             record_formation(&mut registry.lock(), &belonging).map(|()| belonging)
         });
     }
@@ -306,45 +306,45 @@ impl MetadataState {
     /// Runs a registry write on a worker thread and sends the result back to this actor.
     fn write<T: Send + 'static>(
         &self,
-        told: fn(Result<T, String>) -> MetadataMessage,
+        message: fn(Result<T, String>) -> MetadataMessage,
         write: impl FnOnce() -> Result<T, String> + Send + 'static,
     ) {
         let myself = self.myself.clone();
         let work = move || {
             let _guard = on_panic({
                 let myself = myself.clone();
-                move || drop(myself.cast(told(Err("the registry write panicked".to_owned()))))
+                move || drop(myself.cast(message(Err("the registry write panicked".to_owned()))))
             });
             // If the actor has stopped, its next incarnation rereads the registry.
-            let _ = myself.cast(told(write()));
+            let _ = myself.cast(message(write()));
         };
-        self.arguments.site.env.blocking.run(Lane::Work, Box::new(work));
+        self.arguments.context.env.blocking.run(Pool::Work, Box::new(work));
     }
 
     /// Increments and persists the generation of the data directory periodically, and sooner if a peer restart is not yet on disk. Does
     /// nothing on a node without peers.
-    fn keep_ages(&mut self) {
+    fn maintain_generations(&mut self) {
         let (stored, since) = &self.stored;
-        let ages = self.formation.ages();
+        let generations = self.formation.generations();
         let due = since.elapsed()
-            >= if ages.news_for(stored).next().is_some() { limits::AGE_SOON } else { limits::AGE_EVERY };
-        if self.storing || !due || !matches!(self.phase, Phase::Formed(_)) || self.published.len() < 2 {
+            >= if generations.restarted_peers(stored).next().is_some() { limits::GENERATION_INTERVAL_URGENT } else { limits::GENERATION_INTERVAL };
+        if self.storing || !due || !matches!(self.phase, FormationPhase::Formed(_)) || self.published.len() < 2 {
             return;
         }
         self.storing = true;
-        let (ages, registry) = (ages.raised(), self.arguments.registry.clone());
-        self.write(MetadataMessage::Aged, move || record_ages(&mut registry.lock(), ages));
+        let (generations, registry) = (generations.incremented(), self.arguments.registry.clone());
+        self.write(MetadataMessage::GenerationsPersisted, move || record_generations(&mut registry.lock(), generations));
     }
 
-    fn aged(&mut self, outcome: Result<Ages, String>) {
+    fn on_generations_persisted(&mut self, outcome: Result<Generations, String>) {
         self.storing = false;
         match outcome {
-            Ok(ages) => {
-                for store in ages.news_for(&self.stored.0) {
+            Ok(generations) => {
+                for store in generations.restarted_peers(&self.stored.0) {
                     tracing::info!(%store, "recorded a peer restart");
                 }
-                self.formation.raised(&ages);
-                self.stored = (ages, Instant::now());
+                self.formation.on_generations_persisted(&generations);
+                self.stored = (generations, Instant::now());
                 self.publish();
             }
             Err(error) => {
@@ -355,95 +355,95 @@ impl MetadataState {
         }
     }
 
-    fn start(&mut self, belonging: &Belonging) {
+    fn start(&mut self, belonging: &JoinRecord) {
         self.myself.detail("formation", format_args!("cluster {}", belonging.formed.cluster));
         let members = belonging.metadata_group();
-        let group = Group {
+        let group = GroupConfig {
             shard: ShardId::METADATA,
-            id: members.replicas[&self.arguments.site.env.node],
-            began: Members::of(members.voters, members.learners),
-            homes: members.replicas.iter().map(|(node, replica)| (*replica, *node)).collect(),
+            id: members.replicas[&self.arguments.context.env.node],
+            initial_members: Members::new(members.voters, members.learners),
+            locations: members.replicas.iter().map(|(node, replica)| (*replica, *node)).collect(),
             leads_first: false,
         };
-        let site = &self.arguments.site;
-        let folder = site.folders.of(ShardId::METADATA);
-        self.children.add(replica_spec(site, group, &folder));
-        self.children.add(snapshotter_spec(site, ShardId::METADATA, &folder));
-        self.children.add(fetcher_spec(site, ShardId::METADATA, &folder));
-        self.children.add(scrubber_spec(site, ShardId::METADATA, &folder));
+        let context = &self.arguments.context;
+        let dir = context.group_dirs.of(ShardId::METADATA);
+        self.children.add(replica_spec(context, group, &dir));
+        self.children.add(snapshotter_spec(context, ShardId::METADATA, &dir));
+        self.children.add(fetcher_spec(context, ShardId::METADATA, &dir));
+        self.children.add(scrubber_spec(context, ShardId::METADATA, &dir));
     }
 
     /// Proposes the first entry and the initial cluster version until they are applied.
     fn tick(&mut self) {
-        if matches!(self.phase, Phase::Waiting(_)) {
+        if matches!(self.phase, FormationPhase::Waiting(_)) {
             // The reason why a node is not connected may have changed.
             self.decide();
         }
-        let Phase::Formed(Belonging { formed, .. }) = &self.phase else { return };
-        let board = &self.arguments.site.board;
-        let leads = board.shards().status(ShardId::METADATA).is_some_and(|standing| standing.role == Role::Leader);
-        let Some(replica) = board.shards().replica(ShardId::METADATA).filter(|_| leads) else { return };
-        let cluster = board.cluster().borrow().clone();
+        let FormationPhase::Formed(JoinRecord { formed, .. }) = &self.phase else { return };
+        let node_state = &self.arguments.context.state;
+        let leads = node_state.shards().status(ShardId::METADATA).is_some_and(|status| status.role == Role::Leader);
+        let Some(replica) = node_state.shards().replica(ShardId::METADATA).filter(|_| leads) else { return };
+        let cluster = node_state.cluster().borrow().clone();
         let mut commands = Vec::new();
-        if cluster.identity().is_none() {
+        if cluster.id().is_none() {
             // All founding nodes were connected a moment ago. One that has died since must not block the others.
-            let first = Cluster::first_level(formed, &board.peers().supported_versions());
-            if first.is_none() && self.unheard < limits::FOUNDERS_HEARD_TICKS {
-                self.unheard += 1;
+            let first = ClusterState::initial_version(formed, &node_state.peers().supported_versions());
+            if first.is_none() && self.version_wait_ticks < limits::FOUNDERS_WAIT_TICKS {
+                self.version_wait_ticks += 1;
                 return;
             }
-            self.begins_at = first.unwrap_or(Level::FIRST);
-            commands.push(self.form(formed));
+            self.initial_version = first.unwrap_or(ClusterVersion::FIRST);
+            commands.push(self.form_command(formed));
         }
-        if cluster.level() < self.begins_at {
-            commands.push(Command::RaiseLevel { level: self.begins_at });
+        if cluster.version() < self.initial_version {
+            commands.push(ClusterCommand::RaiseLevel { level: self.initial_version });
         }
         for command in commands {
             // If the proposal is dropped, the next tick retries.
-            let (payload, reply) = (command.encode().into(), AppendReply::nobody());
+            let (payload, reply) = (command.encode().into(), AppendReply::discard());
             let _ = replica.cast(ReplicaMessage::Append { payload, reply });
         }
     }
 
-    fn form(&self, formed: &Formed) -> Command {
-        let site = &self.arguments.site;
+    fn form_command(&self, formed: &FormationRecord) -> ClusterCommand {
+        let context = &self.arguments.context;
         let address = |node: NodeId| {
-            site.config.cluster.node(node).map_or_else(String::new, |member| member.peer.as_str().to_owned())
+            context.config.cluster.node(node).map_or_else(String::new, |member| member.peer.as_str().to_owned())
         };
         let zone = |node: NodeId| {
-            let zone = site.config.cluster.node(node).and_then(|member| member.zone.as_ref());
+            let zone = context.config.cluster.node(node).and_then(|member| member.zone.as_ref());
             zone.map_or_else(String::new, |zone| zone.as_str().to_owned())
         };
-        let member = |(node, store): (&NodeId, &StoreId)| (*node, Member::new(*store, address(*node), zone(*node)));
+        let member = |(node, data_dir): (&NodeId, &DataDirId)| (*node, ClusterMember::new(*data_dir, address(*node), zone(*node)));
         let highest_replica = formed.metadata_group().replicas.values().copied().max().unwrap_or_default();
         let members = formed.stores.iter().map(member).collect();
-        Command::Form { cluster: formed.cluster, members, highest_replica }
+        ClusterCommand::Form { cluster: formed.cluster, members, highest_replica }
     }
 }
 
 /// Returns this node's HTTP address as `host:port`.
-pub fn http(site: &Site) -> String {
-    site.config.cluster.node(site.env.node).map_or_else(String::new, |member| member.http.as_str().to_owned())
+pub fn http_address(context: &NodeContext) -> String {
+    context.config.cluster.node(context.env.node).map_or_else(String::new, |member| member.http.as_str().to_owned())
 }
 
 /// Returns an error message that tells the operator how to add this node to the cluster.
-fn outside_words(outside: &Outside, http: &str) -> String {
-    let Outside { node, store, cluster, recorded } = outside;
+fn not_member_message(outside: &NotMember, http_address: &str) -> String {
+    let NotMember { node, data_dir, cluster, recorded } = outside;
     match recorded {
         None => format!(
-            "node {node} (data directory {store}) is not a member of cluster {cluster}: run {}",
-            add_words(http)
+            "node {node} (data directory {data_dir}) is not a member of cluster {cluster}: run {}",
+            node_add_command(http_address)
         ),
         Some(recorded) => format!(
-            "node {node} has data directory {store}, but cluster {cluster} expects {recorded}: if that directory still exists, \
-             start the node with it; if it is lost, run `millpond node replace http://{http} --to http://ANY-NODE-OF-THE-CLUSTER`. \
+            "node {node} has data directory {data_dir}, but cluster {cluster} expects {recorded}: if that directory still exists, \
+             start the node with it; if it is lost, run `millpond node replace http://{http_address} --to http://ANY-NODE-OF-THE-CLUSTER`. \
              Never restore an older copy of it"
         ),
     }
 }
 
-fn add_words(http: &str) -> String {
-    format!("`millpond node add http://{http} --to http://ANY-NODE-OF-THE-CLUSTER`")
+fn node_add_command(http_address: &str) -> String {
+    format!("`millpond node add http://{http_address} --to http://ANY-NODE-OF-THE-CLUSTER`")
 }
 
 #[cfg(test)]
@@ -454,11 +454,11 @@ mod tests {
 
     #[test]
     fn the_message_for_a_non_member_includes_the_command_to_join() {
-        let new = Outside { node: NodeId(4), store: StoreId(7), cluster: ClusterId(9), recorded: None };
-        let words = outside_words(&new, "10.0.0.4:3100");
-        assert!(words.contains("`millpond node add http://10.0.0.4:3100 --to "), "{words}");
-        let wiped = outside_words(&Outside { recorded: Some(StoreId(6)), ..new }, "10.0.0.4:3100");
+        let new = NotMember { node: NodeId(4), data_dir: DataDirId(7), cluster: ClusterId(9), recorded: None };
+        let message = not_member_message(&new, "10.0.0.4:3100");
+        assert!(message.contains("`millpond node add http://10.0.0.4:3100 --to "), "{message}");
+        let wiped = not_member_message(&NotMember { recorded: Some(DataDirId(6)), ..new }, "10.0.0.4:3100");
         assert!(wiped.contains("`millpond node replace http://10.0.0.4:3100 --to "), "{wiped}");
-        assert!(wiped.contains(&StoreId(6).to_string()), "{wiped}");
+        assert!(wiped.contains(&DataDirId(6).to_string()), "{wiped}");
     }
 }

@@ -1,24 +1,24 @@
 //! Converts the configuration into the settings of `cluster::Formation`.
 
-use millpond::cluster::{Fingerprint, Settings};
-use millpond::config::KeyPrint;
+use millpond::cluster::{SettingsFingerprint, FormationSettings};
+use millpond::config::SettingHash;
 
-use crate::site::Site;
+use crate::context::NodeContext;
 
-pub fn settings(site: &Site) -> Settings {
-    let cluster = &site.config.cluster;
-    Settings {
-        node: site.env.node,
+pub fn settings(context: &NodeContext) -> FormationSettings {
+    let cluster = &context.config.cluster;
+    FormationSettings {
+        node: context.env.node,
         initial: cluster.nodes.iter().map(|member| member.id).collect(),
-        fingerprint: fingerprint(&cluster.key_prints()),
+        fingerprint: fingerprint(&cluster.setting_hashes()),
     }
 }
 
 /// Returns the hashes of the settings that nodes compare during the handshake.
-fn fingerprint(prints: &[KeyPrint]) -> Fingerprint {
+fn fingerprint(prints: &[SettingHash]) -> SettingsFingerprint {
     let of = |lasting: bool| {
         let prints = prints.iter().filter(|print| print.lasting == lasting);
         prints.map(|print| (print.key.to_owned(), print.hash)).collect()
     };
-    Fingerprint { lasting: of(true), founding: of(false) }
+    SettingsFingerprint { lasting: of(true), founding: of(false) }
 }

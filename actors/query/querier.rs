@@ -12,59 +12,59 @@ use std::time::Duration;
 use millpond::id::ShardId;
 use millpond::limits;
 use millpond::query::QueryError;
-use millpond::query::answer::Took;
-use millpond::query::merge::Gather;
-use millpond::query::partial::Seen;
+use millpond::query::responses::QueryTimings;
+use millpond::query::merge::ResultMerger;
+use millpond::query::partial::ScanStats;
 use millpond::query::plan::ShardRequest;
 use ractor::RpcReplyPort;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::reader::{Reader, Readers, ShardAnswer, micros, spend};
-use super::turns::{Cost, Held};
-use super::{Question, Reply};
-use crate::site::Site;
-use crate::supervision::{Actor, ActorError, Own};
+use super::reader::{ShardReader, ShardReaderFactory, ShardResult, micros, run_in_slice};
+use super::time_slices::{QueryHandle, QueryMemory};
+use super::{QueryRequest, QueryReply};
+use crate::context::NodeContext;
+use crate::supervision::{Actor, ActorError, SelfRef};
 
 pub(super) enum QuerierMessage {
     /// Runs a query.
-    Ask {
+    Run {
         /// The query id, unique on this node.
         ticket: u64,
-        ask: Ask,
+        ask: QueryJob,
     },
     /// Cancels a query.
-    Leave { ticket: u64 },
+    Cancel { ticket: u64 },
     /// A shard read completed.
-    Found {
+    ShardReadCompleted {
         ticket: u64,
         /// The id of the read within the query.
-        errand: u64,
-        outcome: Result<Box<ShardAnswer>, QueryError>,
+        read: u64,
+        outcome: Result<Box<ShardResult>, QueryError>,
     },
     /// A query reached its deadline.
     Expired { ticket: u64 },
 }
 
 /// A query submitted to a querier.
-pub(super) struct Ask {
-    pub(super) question: Box<Question>,
+pub(super) struct QueryJob {
+    pub(super) request: Box<QueryRequest>,
     pub(super) deadline: Instant,
     /// The time spent waiting for admission.
     pub(super) queued: Duration,
     /// The query's scheduler handle.
-    pub(super) cost: Cost,
-    pub(super) reply: RpcReplyPort<Result<Gathered, QueryError>>,
+    pub(super) cost: QueryHandle,
+    pub(super) reply: RpcReplyPort<Result<GatheredResults, QueryError>>,
 }
 
 /// The partial results gathered for a query.
-pub(super) struct Gathered {
-    question: Box<Question>,
-    gather: Gather,
-    held: Held,
+pub(super) struct GatheredResults {
+    request: Box<QueryRequest>,
+    gather: ResultMerger,
+    held: QueryMemory,
     queued: Duration,
     since: Instant,
-    gathered: Duration,
+    gather_time: Duration,
 }
 
 /// The querier actor.
@@ -72,26 +72,26 @@ pub(super) struct Gathered {
 pub(super) struct Querier;
 
 pub(super) struct QuerierState {
-    myself: Own<QuerierMessage>,
-    readers: Readers,
-    queries: BTreeMap<u64, Running>,
+    myself: SelfRef<QuerierMessage>,
+    readers: ShardReaderFactory,
+    queries: BTreeMap<u64, RunningQuery>,
 }
 
 /// A query in progress.
-struct Running {
-    reader: Reader,
-    found: Gathered,
+struct RunningQuery {
+    reader: ShardReader,
+    results: GatheredResults,
     deadline: Instant,
-    timer: Task,
-    waiting: VecDeque<Errand>,
-    errands: BTreeMap<u64, (Errand, Task)>,
-    numbered: u64,
-    reply: RpcReplyPort<Result<Gathered, QueryError>>,
+    timer: AbortOnDropTask,
+    waiting: VecDeque<ShardRead>,
+    reads: BTreeMap<u64, (ShardRead, AbortOnDropTask)>,
+    last_read_id: u64,
+    reply: RpcReplyPort<Result<GatheredResults, QueryError>>,
 }
 
 /// One request to one shard.
 #[derive(Clone)]
-struct Errand {
+struct ShardRead {
     shard: ShardId,
     /// The index of the request among the query's shard requests.
     number: usize,
@@ -99,9 +99,9 @@ struct Errand {
 }
 
 /// A task that is aborted on drop.
-struct Task(JoinHandle<()>);
+struct AbortOnDropTask(JoinHandle<()>);
 
-impl Drop for Task {
+impl Drop for AbortOnDropTask {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -109,23 +109,23 @@ impl Drop for Task {
 
 impl Actor for Querier {
     type Message = QuerierMessage;
-    type Arguments = Readers;
+    type Arguments = ShardReaderFactory;
     type State = QuerierState;
 
-    async fn pre_start(&self, myself: &Own<QuerierMessage>, readers: Readers) -> Result<QuerierState, ActorError> {
+    async fn pre_start(&self, myself: &SelfRef<QuerierMessage>, readers: ShardReaderFactory) -> Result<QuerierState, ActorError> {
         Ok(QuerierState { myself: myself.clone(), readers, queries: BTreeMap::new() })
     }
 
     async fn handle(
         &self,
-        _: &Own<QuerierMessage>,
+        _: &SelfRef<QuerierMessage>,
         message: QuerierMessage,
         state: &mut QuerierState,
     ) -> Result<(), ActorError> {
         match message {
-            QuerierMessage::Ask { ticket, ask } => state.ask(ticket, ask),
-            QuerierMessage::Leave { ticket } => state.leave(ticket),
-            QuerierMessage::Found { ticket, errand, outcome } => state.found(ticket, errand, outcome),
+            QuerierMessage::Run { ticket, ask } => state.start(ticket, ask),
+            QuerierMessage::Cancel { ticket } => state.cancel(ticket),
+            QuerierMessage::ShardReadCompleted { ticket, read, outcome } => state.on_read_completed(ticket, read, outcome),
             QuerierMessage::Expired { ticket } => state.fail(ticket, QueryError::Deadline),
         }
         Ok(())
@@ -133,72 +133,72 @@ impl Actor for Querier {
 }
 
 impl QuerierState {
-    fn ask(&mut self, ticket: u64, ask: Ask) {
-        let Ask { question, deadline, queued, cost, reply } = ask;
-        let gather = self.readers.gather(question.query.clone(), &question.scope).explaining(question.explain);
+    fn start(&mut self, ticket: u64, ask: QueryJob) {
+        let QueryJob { request: question, deadline, queued, cost, reply } = ask;
+        let gather = self.readers.gather(question.query.clone(), &question.scope).with_explain(question.explain);
         let requests: Vec<Arc<ShardRequest>> = gather.requests().into_iter().map(Arc::new).collect();
         let mut waiting = VecDeque::new();
-        for shard in (0..self.readers.site().board.shards().count()).map(ShardId) {
-            let errand =
-                |(number, request): (usize, &Arc<ShardRequest>)| Errand { shard, number, request: request.clone() };
-            waiting.extend(requests.iter().enumerate().map(errand));
+        for shard in (0..self.readers.context().state.shards().count()).map(ShardId) {
+            let read =
+                |(number, request): (usize, &Arc<ShardRequest>)| ShardRead { shard, number, request: request.clone() };
+            waiting.extend(requests.iter().enumerate().map(read));
         }
         let since = Instant::now();
         let expired = self.myself.cast_after(deadline - since, QuerierMessage::Expired { ticket });
-        let timer = Task(expired);
-        let found = Gathered { question, gather, held: cost.hold(0), queued, since, gathered: Duration::ZERO };
+        let timer = AbortOnDropTask(expired);
+        let results = GatheredResults { request: question, gather, held: cost.reserve(0), queued, since, gather_time: Duration::ZERO };
         let reader = self.readers.reader(cost);
-        let running = Running { reader, found, deadline, timer, waiting, errands: BTreeMap::new(), numbered: 0, reply };
+        let running = RunningQuery { reader, results, deadline, timer, waiting, reads: BTreeMap::new(), last_read_id: 0, reply };
         self.queries.insert(ticket, running);
-        self.pump(ticket);
+        self.start_reads(ticket);
     }
 
     /// Starts shard reads up to the fan-out limit, and replies once the last one has completed.
-    fn pump(&mut self, ticket: u64) {
+    fn start_reads(&mut self, ticket: u64) {
         let Some(running) = self.queries.get_mut(&ticket) else { return };
-        while running.errands.len() < running.fan_out()
+        while running.reads.len() < running.fan_out()
             && let Some(errand) = running.waiting.pop_front()
         {
-            running.numbered += 1;
-            let (number, deadline) = (running.numbered, running.deadline);
+            running.last_read_id += 1;
+            let (number, deadline) = (running.last_read_id, running.deadline);
             let (myself, reader, sent) = (self.myself.clone(), running.reader.clone(), errand.clone());
             let task = tokio::spawn(async move {
-                let asked = Instant::now();
+                let request = Instant::now();
                 let read = reader.read(sent.shard, &sent.request, deadline).await;
                 let outcome = read.map(|mut part| {
-                    part.partial.made.asked = micros(asked.elapsed());
+                    part.partial.made.asked = micros(request.elapsed());
                     Box::new(part)
                 });
                 // If the querier has stopped, its queries have already failed.
-                let _ = myself.cast(QuerierMessage::Found { ticket, errand: number, outcome });
+                let _ = myself.cast(QuerierMessage::ShardReadCompleted { ticket, read: number, outcome });
             });
-            running.errands.insert(number, (errand, Task(task)));
+            running.reads.insert(number, (errand, AbortOnDropTask(task)));
         }
-        if running.errands.is_empty() {
-            self.conclude(ticket);
+        if running.reads.is_empty() {
+            self.finish(ticket);
         }
     }
 
-    fn found(&mut self, ticket: u64, errand: u64, outcome: Result<Box<ShardAnswer>, QueryError>) {
+    fn on_read_completed(&mut self, ticket: u64, read: u64, outcome: Result<Box<ShardResult>, QueryError>) {
         let Some(running) = self.queries.get_mut(&ticket) else { return };
-        let Some((Errand { shard, number, .. }, _)) = running.errands.remove(&errand) else { return };
-        let found = &mut running.found;
-        let may_miss = found.question.partial || millpond::mutant!(MissingShardLeftOut);
+        let Some((ShardRead { shard, number, .. }, _)) = running.reads.remove(&read) else { return };
+        let found = &mut running.results;
+        let may_miss = found.request.partial || millpond::mutant!(MissingShardLeftOut);
         let next = outcome.and_then(|part| found.add(number, *part));
         match next {
             Ok(None) => {}
-            Ok(Some(request)) => running.waiting.push_front(Errand { shard, number, request: Arc::new(request) }),
-            Err(error) if may_miss && is_loss(&error) => found.gather.miss(shard, error.to_string()),
+            Ok(Some(request)) => running.waiting.push_front(ShardRead { shard, number, request: Arc::new(request) }),
+            Err(error) if may_miss && is_shard_failure(&error) => found.gather.add_missing_shard(shard, error.to_string()),
             Err(error) => return self.fail(ticket, error),
         }
-        self.pump(ticket);
+        self.start_reads(ticket);
     }
 
-    fn leave(&mut self, ticket: u64) {
+    fn cancel(&mut self, ticket: u64) {
         let Some(running) = self.queries.remove(&ticket) else { return };
         if millpond::mutant!(LeftQueryHeld) {
-            running.reader.cost().answered();
-            std::mem::forget(running.found.held);
+            running.reader.cost().mark_finished();
+            std::mem::forget(running.results.held);
         }
     }
 
@@ -209,20 +209,20 @@ impl QuerierState {
         }
     }
 
-    fn conclude(&mut self, ticket: u64) {
-        if let Some(Running { found, timer, reply, .. }) = self.queries.remove(&ticket) {
+    fn finish(&mut self, ticket: u64) {
+        if let Some(RunningQuery { results, timer, reply, .. }) = self.queries.remove(&ticket) {
             drop(timer);
             // The client may have disconnected.
-            let _ = reply.send(Ok(found));
+            let _ = reply.send(Ok(results));
         }
     }
 }
 
-impl Running {
+impl RunningQuery {
     /// Returns how many shards to read concurrently. The fan-out shrinks as the result grows, so that in-flight partial results do not use
     /// up the query's memory limit.
     fn fan_out(&self) -> usize {
-        let (held, most) = (self.found.gather.bytes(), self.reader.cost().most());
+        let (held, most) = (self.results.gather.bytes(), self.reader.cost().memory_limit());
         if held < most / 4 {
             return limits::QUERY_FANOUT_MAX;
         }
@@ -231,49 +231,49 @@ impl Running {
     }
 }
 
-impl Gathered {
+impl GatheredResults {
     /// Adds a partial result. Returns the follow-up request for the same shard, if any.
     fn add(
         &mut self,
         request: usize,
-        ShardAnswer { partial, held }: ShardAnswer,
+        ShardResult { partial, held }: ShardResult,
     ) -> Result<Option<ShardRequest>, QueryError> {
         let began = Instant::now();
         let next = self.gather.add(request, partial);
-        self.gathered += began.elapsed();
-        self.held.join(held);
-        self.held.set(self.gather.bytes());
+        self.gather_time += began.elapsed();
+        self.held.merge(held);
+        self.held.resize(self.gather.bytes());
         next
     }
 
     /// Merges and encodes the response on a worker thread.
     ///
     /// # Errors
-    /// Same as [`Gather::finish`], or `QueryError::Cancelled` if the worker panicked.
-    pub(super) async fn conclude(self, site: &Site) -> Result<Reply, QueryError> {
-        let Self { question, gather, mut held, queued, since, gathered } = self;
-        let cost = held.cost().clone();
-        let turn = cost.turn(false).await?;
+    /// Same as [`ResultMerger::finish`], or `QueryError::Cancelled` if the worker panicked.
+    pub(super) async fn into_reply(self, context: &NodeContext) -> Result<QueryReply, QueryError> {
+        let Self { request, gather, mut held, queued, since, gather_time } = self;
+        let cost = held.handle().clone();
+        let slice = cost.acquire_slice(false).await?;
         let finish = move |_: &_, began: Instant| {
             let mut answer = gather.finish()?;
-            if question.scope.is_narrowed() {
+            if request.scope.is_restricted() {
                 // Scan statistics would leak information about streams that the caller may not read.
-                answer.seen = Seen::default();
+                answer.stats = ScanStats::default();
             }
-            let took = Took { queued, ran: since.elapsed(), gathered, merged: began.elapsed() };
-            let written = answer.written(question.encoding, took);
-            held.set(written.bytes());
-            held.cost().check()?;
-            Ok(Reply::new(written, held))
+            let took = QueryTimings { queued, execution: since.elapsed(), gather: gather_time, merge: began.elapsed() };
+            let written = answer.into_writer(request.encoding, took);
+            held.resize(written.bytes());
+            held.handle().check_memory_limit()?;
+            Ok(QueryReply::new(written, held))
         };
-        let (reply, ..) = spend(site, turn, finish).await.ok_or(QueryError::Cancelled)?;
-        cost.answered();
+        let (reply, ..) = run_in_slice(context, slice, finish).await.ok_or(QueryError::Cancelled)?;
+        cost.mark_finished();
         reply
     }
 }
 
 /// Returns true if the error means that a shard could not be read, as opposed to a problem with the query.
-fn is_loss(error: &QueryError) -> bool {
+fn is_shard_failure(error: &QueryError) -> bool {
     matches!(
         error,
         QueryError::Unavailable { .. }

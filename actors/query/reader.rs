@@ -11,54 +11,54 @@ use std::time::Duration;
 
 use millpond::id::{NodeId, ShardId};
 use millpond::limits;
-use millpond::query::merge::Gather;
-use millpond::query::partial::{Made, Partial};
+use millpond::query::merge::ResultMerger;
+use millpond::query::partial::{ShardReadInfo, PartialResult};
 use millpond::query::plan::{Query, ShardRequest};
-use millpond::query::scan::{Pace, Scan};
-use millpond::query::{QueryError, View};
-use millpond::retention::Hidden;
-use millpond::retention::Policy;
+use millpond::query::scan::{ScanControl, Scan};
+use millpond::query::{QueryError, ShardView};
+use millpond::retention::HiddenRecords;
+use millpond::retention::RetentionPolicy;
 use ractor::concurrency::oneshot;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Scope;
-use super::peer::{Leaving, PeerRequest, PeerSource, Ticket};
-use super::turns::{Cost, Held, Turn, Turns};
-use crate::board::{LEADER_POLL, Phase};
-use crate::env::Lane;
+use super::QueryScope;
+use super::peer::{CancelPeerReadOnDrop, PeerReadRequest, PeerSource, PeerReadId};
+use super::time_slices::{QueryHandle, QueryMemory, TimeSlice, SharedQueryScheduler};
+use crate::state::{LEADER_POLL, LocalReplicaPhase};
+use crate::env::Pool;
 use crate::links::{CallError, FaultCode, Method};
 use crate::messages::{ReadRefusal, ReplicaMessage};
 use crate::query::metrics::QueryMetrics;
-use crate::shards::scrubber::{ScrubberMessage, Suspect, scrubber_seat};
-use crate::site::Site;
+use crate::shards::scrubber::{ScrubberMessage, SuspectFile, scrubber_address};
+use crate::context::NodeContext;
 
 /// The timeout for getting a read view from a replica. An election takes longer and is covered by retries.
-const READ_PATIENCE: Duration = Duration::from_millis(950);
+const READ_VIEW_TIMEOUT: Duration = Duration::from_millis(950);
 
-/// Creates a [`Reader`] for each query. Cheap to clone.
+/// Creates a [`ShardReader`] for each query. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(super) struct Readers {
-    site: Site,
-    retention: Arc<Policy>,
-    turns: Turns,
+pub(super) struct ShardReaderFactory {
+    context: NodeContext,
+    retention: Arc<RetentionPolicy>,
+    scheduler: SharedQueryScheduler,
     /// The number of requests sent to other nodes.
     calls: Arc<AtomicU64>,
 }
 
 /// Reads shards for one query. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(super) struct Reader {
-    site: Site,
+pub(super) struct ShardReader {
+    context: NodeContext,
     calls: Arc<AtomicU64>,
-    cost: Cost,
+    cost: QueryHandle,
 }
 
 /// A shard's partial result and the memory reserved for it.
 #[derive(Debug)]
-pub(super) struct ShardAnswer {
-    pub(super) partial: Partial,
-    pub(super) held: Held,
+pub(super) struct ShardResult {
+    pub(super) partial: PartialResult,
+    pub(super) held: QueryMemory,
 }
 
 /// Converts a duration to microseconds, the unit used in partial results.
@@ -68,7 +68,7 @@ pub(super) fn micros(duration: Duration) -> u64 {
 
 /// The reason why one read attempt failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Refusal {
+pub(super) enum ShardReadFailure {
     /// A transient failure, with a description. A retry may succeed.
     NotNow(String),
     /// The scan failed.
@@ -79,7 +79,7 @@ pub(super) enum Refusal {
     },
 }
 
-impl Refusal {
+impl ShardReadFailure {
     fn of(refusal: ReadRefusal) -> Self {
         let why = match refusal {
             ReadRefusal::NotLeader(_) => "its leader changed",
@@ -92,79 +92,79 @@ impl Refusal {
 }
 
 /// A scan between two time slices, with its memory reservation.
-struct Underway {
+struct RunningScan {
     scan: Scan,
-    held: Held,
+    held: QueryMemory,
     /// Whether it paused within a block.
     paused: bool,
 }
 
 /// The result of one time slice of a scan.
-enum Outcome {
-    More(Box<Underway>),
-    Done(Box<ShardAnswer>),
+enum SliceOutcome {
+    More(Box<RunningScan>),
+    Done(Box<ShardResult>),
     /// There was not enough free query memory, so the scan's results were discarded.
-    NoRoom,
+    OutOfMemory,
 }
 
 /// Stops a scan when dropped.
-struct Stop(Arc<AtomicBool>);
+struct StopScanOnDrop(Arc<AtomicBool>);
 
-impl Drop for Stop {
+impl Drop for StopScanOnDrop {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-impl Readers {
+impl ShardReaderFactory {
     /// Creates readers that share `workers` worker slots.
-    pub(super) fn new(site: Site, workers: usize) -> Self {
-        let retention = Arc::new(site.config.cluster.retention.policy(site.board.shards().count()));
-        let turns = Turns::new(&site, workers);
-        Self { site, retention, turns, calls: Arc::default() }
+    pub(super) fn new(context: NodeContext, workers: usize) -> Self {
+        let retention = Arc::new(context.config.cluster.retention.policy(context.state.shards().count()));
+        let scheduler = SharedQueryScheduler::new(&context, workers);
+        Self { context, retention, scheduler, calls: Arc::default() }
     }
 
     /// Returns a reader for one query.
-    pub(super) fn reader(&self, cost: Cost) -> Reader {
-        Reader { site: self.site.clone(), calls: Arc::clone(&self.calls), cost }
+    pub(super) fn reader(&self, cost: QueryHandle) -> ShardReader {
+        ShardReader { context: self.context.clone(), calls: Arc::clone(&self.calls), cost }
     }
 
-    pub(super) fn turns(&self) -> &Turns {
-        &self.turns
+    pub(super) fn scheduler(&self) -> &SharedQueryScheduler {
+        &self.scheduler
     }
 
     /// Returns the records to exclude: those past retention and those that the caller may not read.
     ///
     /// Retention uses this node's clock, clamped to the clocks of its peers. Shard time is unsuitable, because it does not advance on an
     /// idle shard and differs between the shards of one query.
-    pub(super) fn hidden(&self, scope: &Scope) -> Vec<Hidden> {
-        let now = self.site.board.time().clamped_now(self.site.env.clock.now());
-        let cluster = self.site.board.cluster().borrow().clone();
-        let asked =
-            |name: &str| scope.tenant.as_ref().is_none_or(|tenants| tenants.split('|').any(|asked| asked == name));
-        let limited = cluster.access().tenants().iter().filter(|(name, _)| asked(name));
+    pub(super) fn hidden(&self, scope: &QueryScope) -> Vec<HiddenRecords> {
+        let now = self.context.state.time().clamped_now(self.context.env.clock.now());
+        let cluster = self.context.state.cluster().borrow().clone();
+        let request =
+            |name: &str| scope.tenant.as_ref().is_none_or(|tenants| tenants.split('|').any(|request| request == name));
+        let limited = cluster.access().tenants().iter().filter(|(name, _)| request(name));
         let of_tenants = limited.filter_map(|(name, limits)| {
-            Some(Hidden { tenant: Some(name.clone()), matchers: Vec::new(), before: limits.oldest(now)? })
+            Some(HiddenRecords { tenant: Some(name.clone()), matchers: Vec::new(), before: limits.retention_cutoff(now)? })
         });
         self.retention.hidden(now).into_iter().chain(of_tenants).chain(scope.hidden()).collect()
     }
 
     /// Creates the merger for a query's partial results.
-    pub(super) fn gather(&self, query: Query, scope: &Scope) -> Gather {
-        Gather::new(query, scope.tenant.as_deref()).hiding(self.hidden(scope)).labeling_tenants(scope.tenant_label)
+    pub(super) fn gather(&self, query: Query, scope: &QueryScope) -> ResultMerger {
+        ResultMerger::new(query, scope.tenant.as_deref()).with_hidden(self.hidden(scope)).with_tenant_label(scope.tenant_label)
     }
 
-    pub(super) fn site(&self) -> &Site {
-        &self.site
+    pub(super) fn context(&self) -> &NodeContext {
+        &self.context
     }
 }
 
-impl Reader {
-    pub(super) fn site(&self) -> &Site {
-        &self.site
+impl ShardReader {
+    pub(super) fn context(&self) -> &NodeContext {
+        &self.context
     }
 
-    pub(super) fn cost(&self) -> &Cost {
+    pub(super) fn cost(&self) -> &QueryHandle {
         &self.cost
     }
 
@@ -174,7 +174,7 @@ impl Reader {
         shard: ShardId,
         request: &Arc<ShardRequest>,
         deadline: Instant,
-    ) -> Result<ShardAnswer, QueryError> {
+    ) -> Result<ShardResult, QueryError> {
         self.read_past(shard, request, None, deadline).await
     }
 
@@ -185,27 +185,27 @@ impl Reader {
         request: &Arc<ShardRequest>,
         past: Option<u64>,
         deadline: Instant,
-    ) -> Result<ShardAnswer, QueryError> {
-        let mut trouble: Option<Instant> = None;
+    ) -> Result<ShardResult, QueryError> {
+        let mut failing_since: Option<Instant> = None;
         loop {
             let began = Instant::now();
-            let leader = self.site.board.shards().leader(shard);
+            let leader = self.context.state.shards().leader(shard);
             let refusal = match leader {
-                None => Refusal::NotNow("no leader is known".to_owned()),
+                None => ShardReadFailure::NotNow("no leader is known".to_owned()),
                 Some(leader) => match self.attempt(shard, leader, request, past, deadline).await {
                     Ok(part) => return Ok(part),
                     Err(refusal) => refusal,
                 },
             };
             match (refusal, leader) {
-                (Refusal::Failed { error: error @ QueryError::Damaged { .. }, end }, Some(leader)) => {
-                    return self.read_elsewhere(shard, leader, request, end, deadline, error).await;
+                (ShardReadFailure::Failed { error: error @ QueryError::Damaged { .. }, end }, Some(leader)) => {
+                    return self.read_other_replicas(shard, leader, request, end, deadline, error).await;
                 }
-                (Refusal::Failed { error, .. }, _) => return Err(error),
-                (Refusal::NotNow(why), _) => {
+                (ShardReadFailure::Failed { error, .. }, _) => return Err(error),
+                (ShardReadFailure::NotNow(why), _) => {
                     let long_work = began.elapsed() > limits::UNAVAILABLE_AFTER;
-                    let since = if long_work { Instant::now() } else { trouble.unwrap_or(began) };
-                    trouble = Some(since);
+                    let since = if long_work { Instant::now() } else { failing_since.unwrap_or(began) };
+                    failing_since = Some(since);
                     if since.elapsed() >= limits::UNAVAILABLE_AFTER {
                         return Err(QueryError::Unavailable { shard, why });
                     }
@@ -222,23 +222,23 @@ impl Reader {
         request: &Arc<ShardRequest>,
         past: Option<u64>,
         deadline: Instant,
-    ) -> Result<ShardAnswer, Refusal> {
-        if leader == self.site.env.node {
+    ) -> Result<ShardResult, ShardReadFailure> {
+        if leader == self.context.env.node {
             return self.read_as_leader(shard, request, past).await;
         }
         let source = PeerSource::Leader { past };
         tokio::select! {
-            answer = self.call(shard, leader, request, source, deadline) => answer,
-            () = self.deposed(shard, leader) => Err(Refusal::NotNow("its leader changed".to_owned())),
+            answer = self.read_remote(shard, leader, request, source, deadline) => answer,
+            () = self.deposed(shard, leader) => Err(ShardReadFailure::NotNow("its leader changed".to_owned())),
         }
     }
 
     /// Completes when a different node is known to lead the shard.
     async fn deposed(&self, shard: ShardId, leader: NodeId) {
-        let Some(seat) = self.site.board.shards().watch(shard) else { return };
-        let moved = |standing: &crate::board::Standing| standing.leader.is_some_and(|now| now != leader);
+        let Some(status) = self.context.state.shards().watch(shard) else { return };
+        let moved = |report: &crate::state::ReplicaReport| report.leader.is_some_and(|now| now != leader);
         // The sender outlives all subscribers, so this cannot fail.
-        let _ = seat.subscribe().wait_for(|seat| moved(&seat.standing)).await;
+        let _ = status.subscribe().wait_for(|status| moved(&status.report)).await;
     }
 
     /// Performs a linearizable read of the local replica, which must be the leader.
@@ -247,13 +247,13 @@ impl Reader {
         shard: ShardId,
         request: &Arc<ShardRequest>,
         past: Option<u64>,
-    ) -> Result<ShardAnswer, Refusal> {
+    ) -> Result<ShardResult, ShardReadFailure> {
         if let Some(past) = past {
             self.wait_past(shard, past).await;
         }
         loop {
-            let (view, made) = self.view(shard, true).await?;
-            if let Some(answer) = self.scan(view, made, request).await? {
+            let (view, stats) = self.view(shard, true).await?;
+            if let Some(answer) = self.scan(view, stats, request).await? {
                 return Ok(answer);
             }
         }
@@ -261,10 +261,10 @@ impl Reader {
 
     /// Waits until the local replica has applied past offset `past`, is not the leader, or `TAIL_WAIT` has elapsed.
     async fn wait_past(&self, shard: ShardId, past: u64) {
-        let Some(seat) = self.site.board.shards().watch(shard) else { return };
-        let mut seat = seat.subscribe();
-        let node = self.site.env.node;
-        let ready = seat.wait_for(|seat| seat.standing.next_offset.0 > past || seat.standing.leader != Some(node));
+        let Some(status) = self.context.state.shards().watch(shard) else { return };
+        let mut status = status.subscribe();
+        let node = self.context.env.node;
+        let ready = status.wait_for(|status| status.report.next_offset.0 > past || status.report.leader != Some(node));
         // A timeout is not an error. The caller gets an empty result and polls again.
         let _ = timeout(limits::TAIL_WAIT, ready).await;
     }
@@ -275,23 +275,23 @@ impl Reader {
         &self,
         shard: ShardId,
         request: &Arc<ShardRequest>,
-    ) -> Result<ShardAnswer, QueryError> {
-        if self.site.board.shards().leader(shard) == Some(self.site.env.node) {
+    ) -> Result<ShardResult, QueryError> {
+        if self.context.state.shards().leader(shard) == Some(self.context.env.node) {
             match self.read_as_leader(shard, request, None).await {
-                Err(Refusal::NotNow(_)) => {}
-                read => return read.map_err(|refusal| refusal.error(shard)),
+                Err(ShardReadFailure::NotNow(_)) => {}
+                read => return read.map_err(|refusal| refusal.into_query_error(shard)),
             }
         }
-        self.read_here(shard, request).await
+        self.read_local_applied(shard, request).await
     }
 
     /// Reads the applied state of the local replica.
-    pub(super) async fn read_here(
+    pub(super) async fn read_local_applied(
         &self,
         shard: ShardId,
         request: &Arc<ShardRequest>,
-    ) -> Result<ShardAnswer, QueryError> {
-        self.read_applied(shard, request, 0).await.map_err(|refusal| refusal.error(shard))
+    ) -> Result<ShardResult, QueryError> {
+        self.read_applied(shard, request, 0).await.map_err(|refusal| refusal.into_query_error(shard))
     }
 
     /// Reads the local replica once it has applied all records before offset `at_least`.
@@ -300,36 +300,36 @@ impl Reader {
         shard: ShardId,
         request: &Arc<ShardRequest>,
         at_least: u64,
-    ) -> Result<ShardAnswer, Refusal> {
+    ) -> Result<ShardResult, ShardReadFailure> {
         let began = Instant::now();
         loop {
-            let (view, mut made) = self.view(shard, false).await?;
+            let (view, mut stats) = self.view(shard, false).await?;
             if view.end.0 >= at_least {
-                made.view = micros(began.elapsed());
-                match self.scan(view, made, request).await? {
+                stats.view = micros(began.elapsed());
+                match self.scan(view, stats, request).await? {
                     Some(answer) => return Ok(answer),
                     None => continue,
                 }
             }
             if began.elapsed() >= limits::UNAVAILABLE_AFTER {
-                return Err(Refusal::NotNow("its replica is lagging".to_owned()));
+                return Err(ShardReadFailure::NotNow("its replica is lagging".to_owned()));
             }
             sleep(LEADER_POLL).await;
         }
     }
 
-    async fn view(&self, shard: ShardId, linearizable: bool) -> Result<(View, Made), Refusal> {
+    async fn view(&self, shard: ShardId, linearizable: bool) -> Result<(ShardView, ShardReadInfo), ShardReadFailure> {
         let began = Instant::now();
-        let not_now = |why: &str| Refusal::NotNow(why.to_owned());
-        let replica = self.site.board.shards().replica(shard).ok_or_else(|| not_now("the shard does not exist"))?;
+        let not_now = |why: &str| ShardReadFailure::NotNow(why.to_owned());
+        let replica = self.context.state.shards().replica(shard).ok_or_else(|| not_now("the shard does not exist"))?;
         let (reply, view) = oneshot();
         let read = ReplicaMessage::Read { linearizable, reply: reply.into() };
         replica.cast(read).map_err(|_| not_now("the contacted node is not running a replica of it"))?;
-        match timeout(READ_PATIENCE, view).await {
+        match timeout(READ_VIEW_TIMEOUT, view).await {
             Ok(Ok(view)) => {
-                let view = view.map_err(Refusal::of)?;
-                let (node, view_took) = (Some(self.site.env.node), micros(began.elapsed()));
-                Ok((view, Made { node, leads: linearizable, view: view_took, ..Made::default() }))
+                let view = view.map_err(ShardReadFailure::of)?;
+                let (node, view_took) = (Some(self.context.env.node), micros(began.elapsed()));
+                Ok((view, ShardReadInfo { node, leads: linearizable, view: view_took, ..ShardReadInfo::default() }))
             }
             Ok(Err(_)) => Err(not_now("its replica was restarted")),
             Err(_) => Err(not_now("its leader timed out confirming its leadership")),
@@ -340,40 +340,40 @@ impl Reader {
     /// view.
     async fn scan(
         &self,
-        view: View,
-        mut made: Made,
+        view: ShardView,
+        mut stats: ShardReadInfo,
         request: &Arc<ShardRequest>,
-    ) -> Result<Option<ShardAnswer>, Refusal> {
+    ) -> Result<Option<ShardResult>, ShardReadFailure> {
         let (shard, end) = (view.shard, view.end.0);
-        let stop = Stop(Arc::default());
-        let running = Arc::new(self.site.metrics.of::<QueryMetrics>().track_scan());
+        let stop = StopScanOnDrop(Arc::default());
+        let running = Arc::new(self.context.metrics.of::<QueryMetrics>().track_scan());
         let failed = |error| {
-            self.suspect(shard, &error);
-            Refusal::Failed { error, end }
+            self.report_corruption(shard, &error);
+            ShardReadFailure::Failed { error, end }
         };
-        let (request, held) = (Arc::clone(request), self.cost.hold(0));
-        let begin = move || Ok(Underway { scan: Scan::new(&request, &view)?, held, paused: false });
-        let mut next: Box<dyn FnOnce() -> Result<Underway, QueryError> + Send> = Box::new(begin);
+        let (request, held) = (Arc::clone(request), self.cost.reserve(0));
+        let begin = move || Ok(RunningScan { scan: Scan::new(&request, &view)?, held, paused: false });
+        let mut next: Box<dyn FnOnce() -> Result<RunningScan, QueryError> + Send> = Box::new(begin);
         let mut paused = false;
         loop {
-            let turn = self.cost.turn(paused).await.map_err(failed)?;
+            let slice = self.cost.acquire_slice(paused).await.map_err(failed)?;
             let (stop, running) = (Arc::clone(&stop.0), Arc::clone(&running));
-            let work = move |turn: &Turn, began| {
+            let work = move |slice: &TimeSlice, began| {
                 // The scan counts as running until the time slice ends, even if it was cancelled.
                 let _running = running;
-                advance(next()?, turn, began, &stop)
+                advance(next()?, slice, began, &stop)
             };
-            match self.work(shard, turn, &mut made, work).await.map_err(failed)? {
-                Outcome::More(underway) => {
-                    paused = underway.paused;
-                    next = Box::new(|| Ok(*underway));
+            match self.work(shard, slice, &mut stats, work).await.map_err(failed)? {
+                SliceOutcome::More(running_scan) => {
+                    paused = running_scan.paused;
+                    next = Box::new(|| Ok(*running_scan));
                 }
-                Outcome::Done(part) => {
-                    let ShardAnswer { partial, held } = *part;
-                    return Ok(Some(ShardAnswer { partial: Partial { made, ..partial }, held }));
+                SliceOutcome::Done(part) => {
+                    let ShardResult { partial, held } = *part;
+                    return Ok(Some(ShardResult { partial: PartialResult { made: stats, ..partial }, held }));
                 }
-                Outcome::NoRoom => {
-                    self.cost.go_on().await.map_err(failed)?;
+                SliceOutcome::OutOfMemory => {
+                    self.cost.wait_until_runnable().await.map_err(failed)?;
                     return Ok(None);
                 }
             }
@@ -381,10 +381,10 @@ impl Reader {
     }
 
     /// Asks the scrubber to verify and repair a segment in which a local read found corruption.
-    fn suspect(&self, shard: ShardId, error: &QueryError) {
+    fn report_corruption(&self, shard: ShardId, error: &QueryError) {
         if let QueryError::Damaged { range: Some(range), .. } = error {
             // If the scrubber is not running, it checks every file soon after it starts.
-            let _ = scrubber_seat(&self.site, shard).cast(ScrubberMessage::Look(Suspect::Segment(range.first)));
+            let _ = scrubber_address(&self.context, shard).cast(ScrubberMessage::Check(SuspectFile::Segment(range.first)));
         }
     }
 
@@ -392,21 +392,21 @@ impl Reader {
     async fn work<T: Send + 'static>(
         &self,
         shard: ShardId,
-        turn: Turn,
-        made: &mut Made,
-        work: impl FnOnce(&Turn, Instant) -> Result<T, QueryError> + Send + 'static,
+        slice: TimeSlice,
+        stats: &mut ShardReadInfo,
+        work: impl FnOnce(&TimeSlice, Instant) -> Result<T, QueryError> + Send + 'static,
     ) -> Result<T, QueryError> {
-        let (outcome, waited, worked) = spend(&self.site, turn, work).await.ok_or_else(|| {
+        let (outcome, waited, worked) = run_in_slice(&self.context, slice, work).await.ok_or_else(|| {
             let what = "the scan panicked; see the server log for details".to_owned();
             QueryError::Storage { shard, what }
         })?;
-        made.waited += micros(waited);
-        made.scanned += micros(worked);
+        stats.waited += micros(waited);
+        stats.scanned += micros(worked);
         outcome
     }
 
     /// Tries each other replica once, after the leader's data turned out to be corrupt.
-    async fn read_elsewhere(
+    async fn read_other_replicas(
         &self,
         shard: ShardId,
         damaged_on: NodeId,
@@ -414,22 +414,22 @@ impl Reader {
         at_least: u64,
         deadline: Instant,
         damage: QueryError,
-    ) -> Result<ShardAnswer, QueryError> {
+    ) -> Result<ShardResult, QueryError> {
         tracing::error!(name: "corrupt_segment_read", %shard, node = damaged_on.0, error = %damage, "stored records are corrupt, trying other replicas");
-        let cluster = self.site.board.cluster().borrow().clone();
+        let cluster = self.context.state.cluster().borrow().clone();
         let nodes = cluster.shards().placement(shard).map(|placement| placement.replicas.keys().copied());
         let mut unreached = None;
         for node in nodes.into_iter().flatten().filter(|node| *node != damaged_on) {
-            let outcome = if node == self.site.env.node {
+            let outcome = if node == self.context.env.node {
                 self.read_applied(shard, request, at_least).await
             } else {
-                self.call(shard, node, request, PeerSource::Applied { at_least }, deadline).await
+                self.read_remote(shard, node, request, PeerSource::Applied { at_least }, deadline).await
             };
             match outcome {
                 Ok(part) => return Ok(part),
-                Err(Refusal::Failed { error: QueryError::Damaged { .. }, .. }) => {}
-                Err(Refusal::Failed { error, .. }) => return Err(error),
-                Err(Refusal::NotNow(why)) => {
+                Err(ShardReadFailure::Failed { error: QueryError::Damaged { .. }, .. }) => {}
+                Err(ShardReadFailure::Failed { error, .. }) => return Err(error),
+                Err(ShardReadFailure::NotNow(why)) => {
                     unreached =
                         Some(format!("{damage}; node {node} may have an intact replica but could not be read: {why}"))
                 }
@@ -439,65 +439,65 @@ impl Reader {
     }
 
     /// Reads a shard on another node. If the result does not fit in query memory, reads it again once the query may continue.
-    async fn call(
+    async fn read_remote(
         &self,
         shard: ShardId,
         node: NodeId,
         request: &ShardRequest,
         source: PeerSource,
         deadline: Instant,
-    ) -> Result<ShardAnswer, Refusal> {
-        let failed = |error| Refusal::Failed { error, end: 0 };
+    ) -> Result<ShardResult, ShardReadFailure> {
+        let failed = |error| ShardReadFailure::Failed { error, end: 0 };
         loop {
-            self.cost.go_on().await.map_err(failed)?;
-            let partial = self.ask(shard, node, request, source, deadline).await?;
-            let mut held = self.cost.hold(0);
-            if held.fits(partial.bytes()).map_err(failed)? {
-                return Ok(ShardAnswer { partial, held });
+            self.cost.wait_until_runnable().await.map_err(failed)?;
+            let partial = self.send_read_request(shard, node, request, source, deadline).await?;
+            let mut held = self.cost.reserve(0);
+            if held.try_resize(partial.bytes()).map_err(failed)? {
+                return Ok(ShardResult { partial, held });
             }
         }
     }
 
-    async fn ask(
+    async fn send_read_request(
         &self,
         shard: ShardId,
         node: NodeId,
         request: &ShardRequest,
         source: PeerSource,
         deadline: Instant,
-    ) -> Result<Partial, Refusal> {
-        let patience = deadline.saturating_duration_since(Instant::now());
+    ) -> Result<PartialResult, ShardReadFailure> {
+        let remaining = deadline.saturating_duration_since(Instant::now());
         let call = self.calls.fetch_add(1, Ordering::Relaxed);
-        let ticket = Ticket::new(self.site.env.boot, self.cost.number(), call);
-        let body = PeerRequest::new(ticket, shard, source, patience, request).encode();
-        let leaving = Leaving::new(&self.site.links, node, ticket);
-        let answer = self.site.links.call(node, Method::Scan, body, patience).await;
+        let ticket = PeerReadId::new(self.context.env.boot, self.cost.id(), call);
+        let body = PeerReadRequest::new(ticket, shard, source, remaining, request).encode();
+        let cancel_guard = CancelPeerReadOnDrop::new(&self.context.links, node, ticket);
+        let answer = self.context.links.call(node, Method::Scan, body, remaining).await;
         if !matches!(answer, Err(CallError::Timeout(_))) {
-            leaving.ended();
+            cancel_guard.disarm();
         }
         match answer {
-            Ok(bytes) => Partial::decode(&bytes).map_err(|error| Refusal::Failed { error, end: 0 }),
+            Ok(bytes) => PartialResult::decode(&bytes).map_err(|error| ShardReadFailure::Failed { error, end: 0 }),
             Err(CallError::Fault { fault, .. }) if fault.code == FaultCode::Application => {
-                Err(Refusal::decode(&fault.detail))
+                Err(ShardReadFailure::decode(&fault.detail))
             }
-            Err(error) => Err(Refusal::NotNow(error.to_string())),
+            Err(error) => Err(ShardReadFailure::NotNow(error.to_string())),
         }
     }
 
     /// Returns true if the local replica is serving and has a leader, so that it keeps up with its Raft group.
-    pub(super) fn follows(&self, shard: ShardId) -> bool {
-        let standing = self.site.board.shards().status(shard);
-        standing.is_some_and(|standing| standing.phase == Phase::Serving && standing.leader.is_some())
+    pub(super) fn is_following(&self, shard: ShardId) -> bool {
+        let report = self.context.state.shards().status(shard);
+        report.is_some_and(|report| report.phase == LocalReplicaPhase::Serving && report.leader.is_some())
     }
 }
 
 /// Advances the scan until it finishes or its time slice ends.
-fn advance(mut underway: Underway, turn: &Turn, began: Instant, stop: &AtomicBool) -> Result<Outcome, QueryError> {
+fn advance(mut running_scan: RunningScan, slice: &TimeSlice, began: Instant, stop: &AtomicBool) -> Result<SliceOutcome, QueryError> {
     let stopped = || stop.load(Ordering::Relaxed);
     let (at_records, paused, mut looked) = (Cell::new(None), Cell::new(false), began);
-    let pace = || {
+    let control = || {
         if stopped() {
-            return Pace::Stop;
+            return ScanControl::Stop;
         }
         // Start timing at the first record. The work before it is repeated after every pause, so it is not progress.
         let since = at_records.get().unwrap_or_else(|| {
@@ -505,27 +505,27 @@ fn advance(mut underway: Underway, turn: &Turn, began: Instant, stop: &AtomicBoo
             at_records.set(Some(now));
             now
         });
-        let pace = turn.pace(since);
-        paused.set(pace == Pace::Pause);
-        pace
+        let control = slice.scan_control(since);
+        paused.set(control == ScanControl::Pause);
+        control
     };
     loop {
-        let more = underway.scan.step_at(&pace)?;
+        let more = running_scan.scan.step_with(&control)?;
         if !more {
-            let Underway { scan, mut held, .. } = underway;
+            let RunningScan { scan, mut held, .. } = running_scan;
             let partial = scan.finish();
-            let fits = held.fits(partial.bytes())?;
-            return Ok(if fits { Outcome::Done(Box::new(ShardAnswer { partial, held })) } else { Outcome::NoRoom });
+            let fits = held.try_resize(partial.bytes())?;
+            return Ok(if fits { SliceOutcome::Done(Box::new(ShardResult { partial, held })) } else { SliceOutcome::OutOfMemory });
         }
-        underway.paused = paused.get();
-        let must_end = underway.paused || stopped();
-        if must_end || looked.elapsed() >= limits::SCAN_TURN {
-            if !underway.held.fits(underway.scan.bytes())? {
-                return Ok(Outcome::NoRoom);
+        running_scan.paused = paused.get();
+        let must_end = running_scan.paused || stopped();
+        if must_end || looked.elapsed() >= limits::SCAN_TIME_SLICE {
+            if !running_scan.held.try_resize(running_scan.scan.bytes())? {
+                return Ok(SliceOutcome::OutOfMemory);
             }
             // A core idles during the handoff between slices, so the query keeps its slice if no other query is waiting.
-            if must_end || turn.holds_up_others() {
-                return Ok(Outcome::More(Box::new(underway)));
+            if must_end || slice.are_others_waiting() {
+                return Ok(SliceOutcome::More(Box::new(running_scan)));
             }
             looked = Instant::now();
         }
@@ -533,25 +533,25 @@ fn advance(mut underway: Underway, turn: &Turn, began: Instant, stop: &AtomicBoo
 }
 
 /// Runs `work` in a time slice on a worker thread. Returns its result, the wait time and the run time, or `None` if it panicked.
-pub(super) async fn spend<T: Send + 'static>(
-    site: &Site,
-    mut turn: Turn,
-    work: impl FnOnce(&Turn, Instant) -> T + Send + 'static,
+pub(super) async fn run_in_slice<T: Send + 'static>(
+    context: &NodeContext,
+    mut slice: TimeSlice,
+    work: impl FnOnce(&TimeSlice, Instant) -> T + Send + 'static,
 ) -> Option<(T, Duration, Duration)> {
-    let (asked, (done, outcome)) = (turn.asked(), oneshot());
+    let (request, (done, outcome)) = (slice.requested_at(), oneshot());
     let work = move || {
-        let began = turn.begin();
-        let outcome = work(&turn, began);
-        drop(turn);
+        let began = slice.begin();
+        let outcome = work(&slice, began);
+        drop(slice);
         // The caller may have been cancelled.
-        let _ = done.send((outcome, began - asked, began.elapsed()));
+        let _ = done.send((outcome, began - request, began.elapsed()));
     };
-    site.env.blocking.run(Lane::Query, Box::new(work));
+    context.env.blocking.run(Pool::Query, Box::new(work));
     outcome.await.ok()
 }
 
-impl Refusal {
-    fn error(self, shard: ShardId) -> QueryError {
+impl ShardReadFailure {
+    fn into_query_error(self, shard: ShardId) -> QueryError {
         match self {
             Self::Failed { error, .. } => error,
             Self::NotNow(why) => QueryError::Unavailable { shard, why },

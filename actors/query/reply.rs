@@ -1,31 +1,31 @@
 //! A streamed query response. The first chunk is encoded up front, and the rest as the client reads it.
 
 use bytes::Bytes;
-use millpond::limits::ANSWER_PIECE_BYTES;
-use millpond::query::written::Written;
+use millpond::limits::RESPONSE_CHUNK_BYTES;
+use millpond::query::writer::ResponseWriter;
 
-use super::turns::{Held, counted};
+use super::time_slices::{QueryMemory, track_buffer};
 
 /// A query response. Its data counts as query memory until it is dropped, and each chunk until it is sent.
 #[derive(Debug)]
-pub struct Reply {
+pub struct QueryReply {
     /// The first chunk, or the whole response if `rest` is `None`.
     pub first: Bytes,
-    pub rest: Option<Rest>,
+    pub rest: Option<RemainingReply>,
 }
 
 /// The part of a response that has not been encoded yet.
 #[derive(Debug)]
-pub struct Rest {
-    written: Written,
-    held: Held,
+pub struct RemainingReply {
+    written: ResponseWriter,
+    held: QueryMemory,
 }
 
-impl Reply {
+impl QueryReply {
     /// Encodes the first chunk.
-    pub(super) fn new(written: Written, held: Held) -> Self {
-        let mut rest = Rest { written, held };
-        let first = rest.piece();
+    pub(super) fn new(written: ResponseWriter, held: QueryMemory) -> Self {
+        let mut rest = RemainingReply { written, held };
+        let first = rest.encode_chunk();
         Self { first, rest: (!rest.written.is_done()).then_some(rest) }
     }
 
@@ -33,24 +33,24 @@ impl Reply {
     #[cfg(test)]
     pub fn whole(self) -> Bytes {
         let Some(rest) = self.rest else { return self.first };
-        [&self.first[..], &rest.written.rest()].concat().into()
+        [&self.first[..], &rest.written.finish()].concat().into()
     }
 }
 
-impl Rest {
-    fn piece(&mut self) -> Bytes {
-        let piece = self.written.piece(ANSWER_PIECE_BYTES);
-        self.held.set(self.written.bytes());
-        counted(piece, self.held.cost())
+impl RemainingReply {
+    fn encode_chunk(&mut self) -> Bytes {
+        let piece = self.written.next_chunk(RESPONSE_CHUNK_BYTES);
+        self.held.resize(self.written.bytes());
+        track_buffer(piece, self.held.handle())
     }
 
     /// Returns the next chunk, or `None` at the end of the response.
-    pub fn next_piece(&mut self) -> Option<Bytes> {
-        (!self.written.is_done()).then(|| self.piece())
+    pub fn next_chunk(&mut self) -> Option<Bytes> {
+        (!self.written.is_done()).then(|| self.encode_chunk())
     }
 
     /// Returns true if any query is waiting for memory.
-    pub fn is_in_demand(&self) -> bool {
-        self.held.cost().are_others_short()
+    pub fn has_memory_pressure(&self) -> bool {
+        self.held.handle().has_memory_waiters()
     }
 }

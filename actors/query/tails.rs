@@ -11,23 +11,23 @@ use millpond::id::ShardId;
 use millpond::limits;
 use millpond::query::QueryError;
 use millpond::query::ast::LogExpr;
-use millpond::query::merge::{AnswerRecord, Outcome, records};
-use millpond::query::partial::{Found, FoundRecords, Partial};
-use millpond::query::plan::{Direction, LogQuery, OffsetQuery, Query, Want};
-use millpond::query::turns::Kind;
+use millpond::query::merge::{ResultRecord, ResultData, records};
+use millpond::query::partial::{PartialData, PartialRecords, PartialResult};
+use millpond::query::plan::{Direction, LogQuery, OffsetQuery, Query, ShardOperation};
+use millpond::query::scheduler::QueryOrigin;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Scope;
-use super::places::Taken;
-use super::reader::{Reader, Readers, ShardAnswer};
-use super::turns::Held;
+use super::QueryScope;
+use super::quota::TenantPermit;
+use super::reader::{ShardReader, ShardReaderFactory, ShardResult};
+use super::time_slices::QueryMemory;
 
 /// A request to open a tail.
 #[derive(Clone, Debug)]
-pub struct TailQuestion {
-    pub scope: Scope,
+pub struct TailRequest {
+    pub scope: QueryScope,
     pub logs: LogExpr,
     /// The start time, in nanoseconds since the Unix epoch.
     pub start: i64,
@@ -37,43 +37,43 @@ pub struct TailQuestion {
 
 /// A batch of records for the client, with its memory reservation.
 #[derive(Debug)]
-struct Frame {
-    records: Vec<AnswerRecord>,
-    held: Held,
+struct TailFrame {
+    records: Vec<ResultRecord>,
+    held: QueryMemory,
 }
 
 /// An open tail. Dropping it closes the tail.
 #[derive(Debug)]
 pub struct Tail {
-    history: Option<Frame>,
-    frames: mpsc::Receiver<Result<Frame, QueryError>>,
+    history: Option<TailFrame>,
+    frames: mpsc::Receiver<Result<TailFrame, QueryError>>,
     /// The memory reservation of the frame that was returned last.
-    shown: Option<Held>,
-    _followers: JoinSet<()>,
-    _place: Taken,
+    current_frame_memory: Option<QueryMemory>,
+    _tailers: JoinSet<()>,
+    _permit: TenantPermit,
 }
 
 impl Drop for Tail {
     fn drop(&mut self) {
         if millpond::mutant!(LastFrameHeld) {
-            std::mem::forget(self.shown.take());
+            std::mem::forget(self.current_frame_memory.take());
         }
     }
 }
 
 impl Tail {
     pub(super) async fn open(
-        readers: &Readers,
-        question: TailQuestion,
-        place: Taken,
+        readers: &ShardReaderFactory,
+        question: TailRequest,
+        permit: TenantPermit,
         deadline: Instant,
     ) -> Result<Self, QueryError> {
         let (history, cursors) = history(readers, &question, deadline).await?;
-        let reader = readers.reader(readers.turns().open(Kind::Tail));
+        let reader = readers.reader(readers.scheduler().open(QueryOrigin::Tail));
         let (send, frames) = mpsc::channel(limits::TAIL_FRAMES_WAITING_MAX);
         let mut followers = JoinSet::new();
         for (shard, cursor) in cursors {
-            let follower = Follower {
+            let follower = ShardTailer {
                 reader: reader.clone(),
                 readers: readers.clone(),
                 shard,
@@ -84,33 +84,33 @@ impl Tail {
             followers.spawn(follower.run(send.clone()));
         }
         let history = (!history.records.is_empty()).then_some(history);
-        Ok(Self { history, frames, shown: None, _followers: followers, _place: place })
+        Ok(Self { history, frames, current_frame_memory: None, _tailers: followers, _permit: permit })
     }
 
     /// Returns the next non-empty batch of records. Existing records come first, in timestamp order. New records follow in offset order
     /// within each shard.
-    pub async fn next(&mut self) -> Result<Vec<AnswerRecord>, QueryError> {
+    pub async fn next(&mut self) -> Result<Vec<ResultRecord>, QueryError> {
         // The caller has sent the previous frame, so release its memory.
-        self.shown = None;
+        self.current_frame_memory = None;
         let frame = match self.history.take() {
             Some(history) => history,
             // Followers stop only on an error or at shutdown.
             None => self.frames.recv().await.unwrap_or(Err(QueryError::Cancelled))?,
         };
-        self.shown = Some(frame.held);
+        self.current_frame_memory = Some(frame.held);
         Ok(frame.records)
     }
 }
 
 /// Returns the existing records since the start time, and each shard's end offset at the time it was read.
 async fn history(
-    readers: &Readers,
-    question: &TailQuestion,
+    readers: &ShardReaderFactory,
+    question: &TailRequest,
     deadline: Instant,
-) -> Result<(Frame, BTreeMap<ShardId, u64>), QueryError> {
-    let reader = readers.reader(readers.turns().client()?);
-    reader.cost().go_on().await?;
-    let TailQuestion { scope, logs, start, limit } = question;
+) -> Result<(TailFrame, BTreeMap<ShardId, u64>), QueryError> {
+    let reader = readers.reader(readers.scheduler().open_client()?);
+    reader.cost().wait_until_runnable().await?;
+    let TailRequest { scope, logs, start, limit } = question;
     let query = LogQuery {
         logs: logs.clone(),
         start: *start,
@@ -120,10 +120,10 @@ async fn history(
         after: None,
     };
     let mut gather = readers.gather(Query::Logs(query), scope);
-    let mut held = reader.cost().hold(0);
+    let mut held = reader.cost().reserve(0);
     let request = Arc::new(gather.requests().remove(0));
     let mut cursors = BTreeMap::new();
-    let mut shards = (0..reader.site().board.shards().count()).map(ShardId);
+    let mut shards = (0..reader.context().state.shards().count()).map(ShardId);
     let mut parts = JoinSet::new();
     // Read each shard in its own task. Otherwise a read that is not polled while the loop below awaits a follow-up request could hold the
     // time slice that the others are waiting for.
@@ -142,32 +142,32 @@ async fn history(
         cursors.insert(shard, part.partial.end);
         loop {
             let next = gather.add(0, part.partial)?;
-            held.join(part.held);
-            held.set(gather.bytes());
+            held.merge(part.held);
+            held.resize(gather.bytes());
             let Some(request) = next else { break };
             part = reader.read(shard, &Arc::new(request), deadline).await?;
         }
     }
-    let Outcome::Records(mut records) = gather.finish()?.outcome else { return Err(QueryError::Cancelled) };
+    let ResultData::Records(mut records) = gather.finish()?.data else { return Err(QueryError::Cancelled) };
     // A follow-up request may have seen records past the cursor. Drop them, because the follower will return them.
     records.retain(|record| record.offset < cursors[&record.shard]);
     records.reverse();
-    reader.cost().answered();
-    Ok((Frame { records, held }, cursors))
+    reader.cost().mark_finished();
+    Ok((TailFrame { records, held }, cursors))
 }
 
 /// Tails one shard.
-struct Follower {
-    reader: Reader,
-    readers: Readers,
+struct ShardTailer {
+    reader: ShardReader,
+    readers: ShardReaderFactory,
     shard: ShardId,
-    scope: Scope,
+    scope: QueryScope,
     logs: LogExpr,
     cursor: u64,
 }
 
-impl Follower {
-    async fn run(mut self, frames: mpsc::Sender<Result<Frame, QueryError>>) {
+impl ShardTailer {
+    async fn run(mut self, frames: mpsc::Sender<Result<TailFrame, QueryError>>) {
         loop {
             let frame = match self.read().await {
                 Ok(None) => continue,
@@ -192,24 +192,24 @@ impl Follower {
     }
 
     /// Waits for new records and reads them. Returns `None` if no matching record arrives in time.
-    async fn read(&mut self) -> Result<Option<Frame>, QueryError> {
+    async fn read(&mut self) -> Result<Option<TailFrame>, QueryError> {
         let limit = limits::TAIL_RECORDS_PER_FRAME;
-        let want = Want::Offsets(OffsetQuery { logs: Some(self.logs.clone()), from: Some(self.cursor), limit });
+        let want = ShardOperation::Offsets(OffsetQuery { logs: Some(self.logs.clone()), from: Some(self.cursor), limit });
         let request = Arc::new(self.scope.request(want, self.readers.hidden(&self.scope)));
         let deadline = Instant::now() + limits::QUERY_DEADLINE;
         let asked = Instant::now();
-        let part = if self.reader.follows(self.shard) {
-            let led_by = self.reader.site().board.shards().leader(self.shard);
-            if !self.applied_more().await {
+        let part = if self.reader.is_following(self.shard) {
+            let led_by = self.reader.context().state.shards().leader(self.shard);
+            if !self.wait_for_new_records().await {
                 return Ok(None);
             }
-            self.reader.cost().rested(asked.elapsed());
-            let standing = self.reader.site().board.shards().status(self.shard);
-            if let Some(standing) = standing.filter(|now| millpond::mutant!(TailSkips) && now.leader != led_by) {
-                self.cursor = standing.next_offset.0;
+            self.reader.cost().credit_idle_time(asked.elapsed());
+            let report = self.reader.context().state.shards().status(self.shard);
+            if let Some(report) = report.filter(|now| millpond::mutant!(TailSkips) && now.leader != led_by) {
+                self.cursor = report.next_offset.0;
                 return Ok(None);
             }
-            match self.reader.read_here(self.shard, &request).await {
+            match self.reader.read_local_applied(self.shard, &request).await {
                 // Other replicas may be intact.
                 Err(QueryError::Damaged { .. }) => self.reader.read(self.shard, &request, deadline).await?,
                 read => read?,
@@ -217,26 +217,26 @@ impl Follower {
         } else {
             self.reader.read_past(self.shard, &request, Some(self.cursor), deadline).await?
         };
-        let ShardAnswer { partial, held } = part;
+        let ShardResult { partial, held } = part;
         let found = found(partial)?;
         self.cursor = self.cursor.max(found.next);
         let records = records(self.shard, found);
-        Ok((!records.is_empty()).then_some(Frame { records, held }))
+        Ok((!records.is_empty()).then_some(TailFrame { records, held }))
     }
 
     /// Waits up to `TAIL_WAIT` for the local replica to apply past the cursor. Returns false on timeout.
-    async fn applied_more(&self) -> bool {
-        let Some(seat) = self.reader.site().board.shards().watch(self.shard) else { return false };
-        let mut seat = seat.subscribe();
-        let more = seat.wait_for(|seat| seat.standing.next_offset.0 > self.cursor);
+    async fn wait_for_new_records(&self) -> bool {
+        let Some(status) = self.reader.context().state.shards().watch(self.shard) else { return false };
+        let mut status = status.subscribe();
+        let more = status.wait_for(|status| status.report.next_offset.0 > self.cursor);
         timeout(limits::TAIL_WAIT, more).await.is_ok_and(|seen| seen.is_ok())
     }
 }
 
-fn found(partial: Partial) -> Result<FoundRecords, QueryError> {
+fn found(partial: PartialResult) -> Result<PartialRecords, QueryError> {
     match partial.found {
-        Found::Records(found) => Ok(found),
-        Found::Counts(_) | Found::Folds(_) | Found::Texts(_) | Found::Series(_) | Found::Overview(_) => {
+        PartialData::Records(found) => Ok(found),
+        PartialData::Counts(_) | PartialData::Folds(_) | PartialData::Texts(_) | PartialData::Series(_) | PartialData::Overview(_) => {
             let why = "the result type does not match the request".to_owned();
             Err(QueryError::Codec { what: "partial result".to_owned(), version: None, why })
         }

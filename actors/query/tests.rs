@@ -8,14 +8,14 @@ use axum::response::Response;
 use http_body_util::BodyExt as _;
 use millpond::config::Config;
 use millpond::consensus::Role;
-use millpond::id::{Boot, Index, Key, NodeId, StoreId, Term};
+use millpond::id::{BootId, Index, IdempotencyKey, NodeId, DataDirId, Term};
 use millpond::label::Labels;
-use millpond::query::View;
-use millpond::query::answer::{Encoding, offsets_ndjson};
+use millpond::query::ShardView;
+use millpond::query::responses::{LabelEncoding, offsets_ndjson};
 use millpond::query::ast::Expr;
-use millpond::query::merge::{AnswerRecord, records};
+use millpond::query::merge::{ResultRecord, records};
 use millpond::query::parser;
-use millpond::query::partial::Found;
+use millpond::query::partial::PartialData;
 use millpond::query::plan::RangeParameters;
 use millpond::record::{Record, StreamRecords};
 use millpond::shard::{Command, Shard, ShardOptions, SubBatch};
@@ -23,113 +23,113 @@ use millpond::storage::lossy::LossyDisk;
 use tokio::sync::Semaphore;
 
 use super::*;
-use crate::board::{Board, Phase};
+use crate::state::{NodeState, LocalReplicaPhase};
 use crate::env::knobs::Knobs;
-use crate::env::{Env, Inline};
-use crate::host::system::{MachineClock, MachineEnd, MachineRandom, NoPeers};
+use crate::env::{Env, InlineBlocking};
+use crate::host::system::{SystemClock, ProcessExit, SystemRandom, NoPeers};
 use crate::links::Links;
 use crate::messages::{ReadRefusal, ReplicaMessage};
-use crate::site::folder::Folders;
-use crate::site::memory::Accounts;
-use crate::site::transfers::Transfers;
-use crate::supervision::{Actor, ActorError, Own, Root, TreeHandle, TreeIdentity, spawn_root};
+use crate::context::group_dir::GroupDirs;
+use crate::context::memory::MemoryPools;
+use crate::context::transfers::Transfers;
+use crate::supervision::{Actor, ActorError, SelfRef, Root, TreeHandle, TreeIdentity, spawn_root};
 
 /// Sends a GET request to the query routes as a caller with full access.
-async fn http_get(gate: &QueryGate, address: &str) -> Response {
-    let routes = crate::listeners::http::query::routes(gate.clone());
+async fn http_get(admission: &QueryAdmission, address: &str) -> Response {
+    let routes = crate::listeners::http::query::routes(admission.clone());
     let request = hyper::Request::get(address).body(Body::empty()).unwrap();
     let route = routes.resolve(request.method(), request.uri().path()).unwrap();
-    route.serve(request, Arc::new(millpond::access::Identity::anybody())).await
+    route.serve(request, Arc::new(millpond::access::Principal::anonymous_admin())).await
 }
 
 const NODE: NodeId = NodeId(1);
 
-type Held = Arc<Mutex<Shard>>;
+type SharedShard = Arc<Mutex<Shard>>;
 
 /// A fake replica that serves reads from a shard that the test writes to.
-struct Stand;
+struct FakeReplica;
 
-impl Actor for Stand {
+impl Actor for FakeReplica {
     type Message = ReplicaMessage;
-    type Arguments = (ShardId, Site, Held);
-    type State = (ShardId, Site, Held);
+    type Arguments = (ShardId, NodeContext, SharedShard);
+    type State = (ShardId, NodeContext, SharedShard);
 
-    async fn pre_start(&self, _: &Own<ReplicaMessage>, held: Self::Arguments) -> Result<Self::State, ActorError> {
+    async fn pre_start(&self, _: &SelfRef<ReplicaMessage>, held: Self::Arguments) -> Result<Self::State, ActorError> {
         Ok(held)
     }
 
     async fn handle(
         &self,
-        _: &Own<ReplicaMessage>,
+        _: &SelfRef<ReplicaMessage>,
         message: ReplicaMessage,
-        (id, site, held): &mut Self::State,
+        (id, context, held): &mut Self::State,
     ) -> Result<(), ActorError> {
         let ReplicaMessage::Read { linearizable, reply } = message else { return Ok(()) };
         let shard = held.lock().unwrap_or_else(PoisonError::into_inner);
         let (first, end) = (shard.first_offset(), shard.next_offset());
-        let view = View { shard: *id, first, end, head: shard.view(), segments: Vec::new() };
-        let leads = site.board.shards().leader(*id) == Some(NODE);
+        let view = ShardView { shard: *id, first, end, head: shard.view(), segments: Vec::new() };
+        let leads = context.state.shards().leader(*id) == Some(NODE);
         let _ = reply.send(if leads || !linearizable { Ok(view) } else { Err(ReadRefusal::NotLeader(None)) });
         Ok(())
     }
 }
 
-struct World {
-    gate: QueryGate,
-    site: Site,
-    shards: Vec<Held>,
+struct TestNode {
+    admission: QueryAdmission,
+    context: NodeContext,
+    shards: Vec<SharedShard>,
     entries: u64,
     _root: Root,
 }
 
-impl World {
+impl TestNode {
     async fn start(shards: u32) -> Self {
-        let identity = TreeIdentity { node: NODE, name: "node-1".to_owned(), boot: Boot(1) };
-        let tree = TreeHandle::new(identity, Arc::new(MachineClock), true);
+        let principal = TreeIdentity { node: NODE, name: "node-1".to_owned(), boot: BootId(1) };
+        let tree = TreeHandle::new(principal, Arc::new(SystemClock), true);
         let env = Env {
             node: NODE,
-            boot: Boot(1),
-            clock: Arc::new(MachineClock),
-            random: Arc::new(MachineRandom),
+            boot: BootId(1),
+            clock: Arc::new(SystemClock),
+            random: Arc::new(SystemRandom),
             disk: Arc::new(LossyDisk::new(1)),
             peers: Arc::new(NoPeers),
-            blocking: Arc::new(Inline),
-            halt: Arc::new(MachineEnd),
+            blocking: Arc::new(InlineBlocking),
+            halt: Arc::new(ProcessExit),
             knobs: Knobs::default(),
         };
-        let site = Site {
+        let context = NodeContext {
             build: Arc::default(),
             config: Arc::new(Config::single()),
-            store: StoreId(1),
-            folders: Folders::default(),
+            data_dir_id: DataDirId(1),
+            group_dirs: GroupDirs::default(),
             env,
-            board: Board::new(NODE, shards, &tree),
-            log: tree.seat("log-writer", Some(crate::supervision::ROOT)),
+            state: NodeState::new(NODE, shards, &tree),
+            log_writer: tree.register("log-writer", Some(crate::supervision::ROOT)),
             links: Links::new(NODE, &tree, &[], 0),
-            memory: Accounts::default(),
+            memory: MemoryPools::default(),
             metrics: Arc::default(),
-            transfers: Transfers::new(Boot(1)),
-            merging: Arc::new(Semaphore::new(1)),
+            transfers: Transfers::new(BootId(1)),
+            compaction_permit: Arc::new(Semaphore::new(1)),
             tree,
         };
-        let gate = QueryGate::new(&site, 2);
-        let held: Vec<Held> =
+        let admission = QueryAdmission::new(&context, 2);
+        let held: Vec<SharedShard> =
             (0..shards).map(|id| Arc::new(Mutex::new(Shard::new(ShardId(id), ShardOptions::default())))).collect();
-        let mut specs = vec![gate.supervisor(&site)];
+        let mut specs = vec![admission.supervisor(&context)];
         for (id, shard) in (0..).map(ShardId).zip(&held) {
-            let (address, site, shard) = (site.board.shards().replica(id).unwrap(), site.clone(), shard.clone());
-            specs.push(ChildSpec::new(&address, Restart::ISOLATED, move || (Stand, (id, site.clone(), shard.clone()))));
+            let (address, context, shard) = (context.state.shards().replica(id).unwrap(), context.clone(), shard.clone());
+            specs.push(ChildSpec::new(&address, RestartPolicy::ISOLATED, move || (FakeReplica, (id, context.clone(), shard.clone()))));
         }
-        let root = spawn_root(&site.tree.seat(crate::supervision::ROOT, None), SupervisorActor, specs).await.unwrap();
-        let world = Self { gate, site, shards: held, entries: 0, _root: root };
-        (0..shards).for_each(|id| world.lead(id, Some(NODE)));
-        world
+        let root = spawn_root(&context.tree.register(crate::supervision::ROOT, None), SupervisorActor, specs).await.unwrap();
+        let node = Self { admission, context, shards: held, entries: 0, _root: root };
+        (0..shards).for_each(|id| node.set_leader(id, Some(NODE)));
+        node
     }
 
-    fn lead(&self, shard: u32, leader: Option<NodeId>) {
-        self.site.board.shards().watch(ShardId(shard)).unwrap().send_modify(|seat| {
-            (seat.standing.leader, seat.standing.phase) = (leader, Phase::Serving);
-            seat.standing.role = if leader == Some(NODE) { Role::Leader } else { Role::Follower };
+    fn set_leader(&self, shard: u32, leader: Option<NodeId>) {
+        self.context.state.shards().watch(ShardId(shard)).unwrap().send_modify(|slot| {
+            (slot.report.leader, slot.report.phase) = (leader, LocalReplicaPhase::Serving);
+            slot.report.role = if leader == Some(NODE) { Role::Leader } else { Role::Follower };
         });
     }
 
@@ -139,9 +139,9 @@ impl World {
         let record = |(at, line): (i64, &&str)| Record { timestamp: time + at, line: (*line).into(), metadata: vec![] };
         let records = (0..).zip(lines).map(record).collect();
         let stream = StreamRecords { labels: Labels::new([("app", "x")]), records };
-        let batch = millpond::block::l0::Encoder::new().encode("fake", &[stream]);
+        let batch = millpond::block::l0::BatchEncoder::new().encode("fake", &[stream]);
         let sub = SubBatch {
-            key: Key(u128::from(self.entries)),
+            key: IdempotencyKey(u128::from(self.entries)),
             body: 1,
             part: 0,
             restored: false,
@@ -152,20 +152,20 @@ impl World {
         held.apply(Index(self.entries), Term(1), &Command::encode_batch(&[sub])).unwrap();
         let end = held.next_offset();
         drop(held);
-        let seat = self.site.board.shards().watch(ShardId(shard)).unwrap();
-        seat.send_modify(|seat| seat.standing.next_offset = end);
+        let slot = self.context.state.shards().watch(ShardId(shard)).unwrap();
+        slot.send_modify(|slot| slot.report.next_offset = end);
     }
 
-    async fn ask(&self, text: &str, partial: bool) -> Result<serde_json::Value, QueryError> {
+    async fn query(&self, text: &str, partial: bool) -> Result<serde_json::Value, QueryError> {
         let parameters = RangeParameters { start: 0, end: 1_000, limit: Some(5_000), ..RangeParameters::default() };
         let query = Query::range(text, parameters)?;
-        let question = Question { query, scope: Scope::default(), partial, encoding: Encoding::Folded, explain: false };
-        Ok(serde_json::from_slice(&self.gate.ask(question).await?.whole()).unwrap())
+        let question = QueryRequest { query, scope: QueryScope::default(), partial, encoding: LabelEncoding::Folded, explain: false };
+        Ok(serde_json::from_slice(&self.admission.query(question).await?.whole()).unwrap())
     }
 
     /// Returns true if no query is running, queued or holding memory.
-    fn is_at_rest(&self) -> bool {
-        self.gate.readers.turns().clients() == (0, 0) && self.site.memory.queries.used() == 0
+    fn is_idle(&self) -> bool {
+        self.admission.readers.scheduler().clients() == (0, 0) && self.context.memory.queries.used() == 0
     }
 
     /// Stores `lines` lines of 200 KB each.
@@ -176,52 +176,52 @@ impl World {
     }
 
     /// Queries all records and returns the response without reading its body.
-    async fn unread(&self) -> Response<Body> {
+    async fn unread_response(&self) -> Response<Body> {
         let address = "/loki/api/v1/query_range?start=0&end=1000&limit=5000&query=%7Bapp%3D%22x%22%7D";
-        http_get(&self.gate, address).await
+        http_get(&self.admission, address).await
     }
 
     async fn tail(&self, text: &str) -> Result<Tail, QueryError> {
         let Expr::Logs(logs) = parser::parse(text)? else { panic!("expected a log query") };
-        self.gate.tail(TailQuestion { scope: Scope::default(), logs, start: 0, limit: 3 }).await
+        self.admission.tail(TailRequest { scope: QueryScope::default(), logs, start: 0, limit: 3 }).await
     }
 }
 
 /// Sends a GET request to the query routes and returns the status and body.
-async fn heard(gate: &QueryGate, address: &str) -> (u16, String) {
-    let answer = http_get(gate, address).await;
+async fn heard(admission: &QueryAdmission, address: &str) -> (u16, String) {
+    let answer = http_get(admission, address).await;
     let status = answer.status().as_u16();
     let body = answer.into_body().collect().await.unwrap().to_bytes();
     (status, String::from_utf8(body.to_vec()).unwrap())
 }
 
-fn lines(found: &[AnswerRecord]) -> Vec<&str> {
+fn lines(found: &[ResultRecord]) -> Vec<&str> {
     found.iter().map(|record| record.line.as_str()).collect()
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_query_merges_the_results_of_all_shards() {
-    let mut world = World::start(3).await;
-    world.store(0, 10, &["a1", "b1"]);
-    world.store(2, 5, &["a2"]);
-    let answer = world.ask("{app=\"x\"} |= \"a\"", false).await.unwrap();
+    let mut node = TestNode::start(3).await;
+    node.store(0, 10, &["a1", "b1"]);
+    node.store(2, 5, &["a2"]);
+    let answer = node.query("{app=\"x\"} |= \"a\"", false).await.unwrap();
     let values = &answer["data"]["result"][0]["values"];
     assert_eq!(*values, serde_json::json!([["10", "a1"], ["5", "a2"]]));
-    let sum = world.ask("sum(count_over_time({app=\"x\"}[1s]))", false).await.unwrap();
+    let sum = node.query("sum(count_over_time({app=\"x\"}[1s]))", false).await.unwrap();
     assert_eq!(sum["data"]["resultType"], "matrix");
-    assert!(world.is_at_rest());
+    assert!(node.is_idle());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_leaderless_shard_is_named_in_the_error_or_in_a_partial_result_warning() {
-    let mut world = World::start(2).await;
-    world.store(0, 10, &["here"]);
-    world.lead(1, None);
+    let mut node = TestNode::start(2).await;
+    node.store(0, 10, &["here"]);
+    node.set_leader(1, None);
     let began = Instant::now();
-    let error = world.ask("{app=\"x\"}", false).await.unwrap_err();
+    let error = node.query("{app=\"x\"}", false).await.unwrap_err();
     assert!(matches!(&error, QueryError::Unavailable { shard: ShardId(1), .. }), "{error}");
     assert!(began.elapsed() < Duration::from_secs(2), "the query must fail within two seconds");
-    let answer = world.ask("{app=\"x\"}", true).await.unwrap();
+    let answer = node.query("{app=\"x\"}", true).await.unwrap();
     assert_eq!(answer["partial"], true);
     assert!(answer["warnings"][0].as_str().unwrap().contains("shard-1"));
     assert_eq!(answer["data"]["result"][0]["values"][0][1], "here");
@@ -229,64 +229,64 @@ async fn a_leaderless_shard_is_named_in_the_error_or_in_a_partial_result_warning
 
 #[tokio::test(start_paused = true)]
 async fn a_query_waits_briefly_for_a_new_leader() {
-    let mut world = World::start(1).await;
-    world.store(0, 10, &["late"]);
-    world.lead(0, None);
-    let board = world.site.board.clone();
+    let mut node = TestNode::start(1).await;
+    node.store(0, 10, &["late"]);
+    node.set_leader(0, None);
+    let node_state = node.context.state.clone();
     tokio::spawn(async move {
         tokio::time::sleep(Duration::from_millis(900)).await;
-        board.shards().watch(ShardId(0)).unwrap().send_modify(|seat| seat.standing.leader = Some(NODE));
+        node_state.shards().watch(ShardId(0)).unwrap().send_modify(|slot| slot.report.leader = Some(NODE));
     });
-    let answer = world.ask("{app=\"x\"}", false).await.unwrap();
+    let answer = node.query("{app=\"x\"}", false).await.unwrap();
     assert_eq!(answer["data"]["result"][0]["values"][0][1], "late");
 }
 
 #[tokio::test(start_paused = true)]
 async fn excess_queries_are_queued_and_rejected_when_the_queue_is_full() {
-    let world = World::start(1).await;
-    world.lead(0, None);
+    let node = TestNode::start(1).await;
+    node.set_leader(0, None);
     let most = limits::QUERIES_RUNNING_MAX + limits::QUERIES_QUEUED_MAX;
-    let asked = futures_util::future::join_all((0..=most).map(|_| world.ask("{app=\"x\"}", false))).await;
-    let busy = asked.iter().filter(|answer| matches!(answer, Err(QueryError::Busy { .. }))).count();
+    let request = futures_util::future::join_all((0..=most).map(|_| node.query("{app=\"x\"}", false))).await;
+    let busy = request.iter().filter(|answer| matches!(answer, Err(QueryError::Busy { .. }))).count();
     assert_eq!(busy, 1);
-    assert!(world.is_at_rest());
+    assert!(node.is_idle());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_query_releases_its_resources() {
-    let world = World::start(1).await;
-    world.lead(0, None);
-    let left = tokio::time::timeout(Duration::from_millis(100), world.ask("{app=\"x\"}", false)).await;
+    let node = TestNode::start(1).await;
+    node.set_leader(0, None);
+    let left = tokio::time::timeout(Duration::from_millis(100), node.query("{app=\"x\"}", false)).await;
     assert!(left.is_err());
     tokio::time::sleep(Duration::from_millis(1)).await;
-    assert!(world.is_at_rest());
+    assert!(node.is_idle());
 }
 
 #[tokio::test(start_paused = true)]
 async fn errors_are_returned_as_text_and_every_status_is_counted() {
-    let world = World::start(1).await;
+    let node = TestNode::start(1).await;
     let labels = "/loki/api/v1/labels";
-    assert_eq!(heard(&world.gate, labels).await, (200, r#"{"data":[],"status":"success"}"#.to_owned()));
-    let (status, text) = heard(&world.gate, "/loki/api/v1/query?query=%7B").await;
+    assert_eq!(heard(&node.admission, labels).await, (200, r#"{"data":[],"status":"success"}"#.to_owned()));
+    let (status, text) = heard(&node.admission, "/loki/api/v1/query?query=%7B").await;
     assert_eq!(status, 400);
     assert!(text.starts_with("parse error at line 1, col 2: syntax error: expected "), "{text}");
-    world.lead(0, None);
-    let (status, text) = heard(&world.gate, labels).await;
+    node.set_leader(0, None);
+    let (status, text) = heard(&node.admission, labels).await;
     assert_eq!((status, text.as_str()), (503, "shard-0 is unavailable: no leader is known\n"));
-    assert!(tokio::time::timeout(Duration::from_millis(100), heard(&world.gate, labels)).await.is_err());
-    let turns = world.gate.readers.turns();
+    assert!(tokio::time::timeout(Duration::from_millis(100), heard(&node.admission, labels)).await.is_err());
+    let scheduler = node.admission.readers.scheduler();
     let mut all = Vec::new();
     for _ in 0..limits::QUERIES_RUNNING_MAX {
-        all.push(turns.client().unwrap());
-        all.last().unwrap().go_on().await.unwrap();
+        all.push(scheduler.open_client().unwrap());
+        all.last().unwrap().wait_until_runnable().await.unwrap();
     }
-    assert_eq!(heard(&world.gate, labels).await.0, 504, "no query finished before the deadline");
-    let waiting: Vec<_> = (0..limits::QUERIES_QUEUED_MAX).map(|_| turns.client().unwrap()).collect();
-    let (status, text) = heard(&world.gate, labels).await;
+    assert_eq!(heard(&node.admission, labels).await.0, 504, "no query finished before the deadline");
+    let waiting: Vec<_> = (0..limits::QUERIES_QUEUED_MAX).map(|_| scheduler.open_client().unwrap()).collect();
+    let (status, text) = heard(&node.admission, labels).await;
     assert_eq!(status, 429);
     assert!(text.starts_with("too many queries: 16 running and 64 queued on this node"), "{text}");
     drop((all, waiting));
-    let metrics = world.site.metrics.encode().unwrap();
+    let metrics = node.context.metrics.encode().unwrap();
     for status in ["200", "429", "499", "503", "504"] {
         let counted = |line: &&str| line.contains("kind=\"labels\"") && line.contains(&format!("status=\"{status}\""));
         assert!(metrics.lines().any(|line| counted(&line)), "{status}: {metrics}");
@@ -295,51 +295,51 @@ async fn errors_are_returned_as_text_and_every_status_is_counted() {
 
 #[tokio::test(start_paused = true)]
 async fn a_crashed_querier_answers_503_and_the_next_query_runs() {
-    let mut world = World::start(1).await;
-    world.store(0, 1, &["x"]);
-    world.lead(0, None);
+    let mut node = TestNode::start(1).await;
+    node.store(0, 1, &["x"]);
+    node.set_leader(0, None);
     let crash = async {
         tokio::time::sleep(Duration::from_millis(50)).await;
-        world.site.tree.crash("querier-0").unwrap();
+        node.context.tree.crash("querier-0").unwrap();
     };
-    let (asked, ()) = tokio::join!(world.ask("{app=\"x\"}", false), crash);
-    assert_eq!(asked.unwrap_err(), QueryError::Cancelled);
-    world.lead(0, Some(NODE));
+    let (request, ()) = tokio::join!(node.query("{app=\"x\"}", false), crash);
+    assert_eq!(request.unwrap_err(), QueryError::Cancelled);
+    node.set_leader(0, Some(NODE));
     tokio::time::sleep(Duration::from_secs(1)).await;
     for _ in 0..2 {
-        assert_eq!(world.ask("{app=\"x\"}", false).await.unwrap()["status"], "success");
+        assert_eq!(node.query("{app=\"x\"}", false).await.unwrap()["status"], "success");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn records_can_be_read_by_offset_from_the_leader_or_the_local_replica() {
-    let mut world = World::start(1).await;
-    world.store(0, 1, &["a", "b", "c"]);
+    let mut node = TestNode::start(1).await;
+    node.store(0, 1, &["a", "b", "c"]);
     let read = |source| {
-        world.gate.records(ShardId(0), OffsetQuery { logs: None, from: Some(1), limit: 9 }, source, Scope::default())
+        node.admission.records(ShardId(0), OffsetQuery { logs: None, from: Some(1), limit: 9 }, source, QueryScope::default())
     };
-    for source in [Source::Leader, Source::Local] {
+    for source in [ReadSource::Leader, ReadSource::Local] {
         let page = read(source).await.unwrap();
-        let Found::Records(found) = page.partial().found.clone() else { panic!("expected records") };
+        let PartialData::Records(found) = page.partial().found.clone() else { panic!("expected records") };
         assert_eq!((found.next, found.complete), (3, true));
         let found = records(ShardId(0), found);
         assert_eq!(lines(&found), ["b", "c"]);
-        let lines = page.answered(|_| offsets_ndjson(found)).whole();
+        let lines = page.into_reply(|_| offsets_ndjson(found)).whole();
         assert_eq!(lines.iter().filter(|byte| **byte == b'\n').count(), 2);
     }
-    world.lead(0, None);
-    assert!(matches!(read(Source::Leader).await, Err(QueryError::Unavailable { .. })));
-    assert!(read(Source::Local).await.is_ok());
+    node.set_leader(0, None);
+    assert!(matches!(read(ReadSource::Leader).await, Err(QueryError::Unavailable { .. })));
+    assert!(read(ReadSource::Local).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
 async fn tails_and_queries_return_the_output_of_pipeline_stages() {
-    let mut world = World::start(2).await;
+    let mut node = TestNode::start(2).await;
     let text = "{app=\"x\"} | json | n > 1 | drop n | label_format name=app";
-    world.store(0, 1, &["{\"n\":1}", "{\"n\":2,\"a\":\"first\"}"]);
-    let mut tail = world.tail(text).await.unwrap();
+    node.store(0, 1, &["{\"n\":1}", "{\"n\":2,\"a\":\"first\"}"]);
+    let mut tail = node.tail(text).await.unwrap();
     let mut seen = tail.next().await.unwrap();
-    world.store(1, 5, &["{\"n\":0}", "{\"n\":3,\"a\":\"second\"}", "no json", "{\"n\":\"x\",\"a\":\"third\"}"]);
+    node.store(1, 5, &["{\"n\":0}", "{\"n\":3,\"a\":\"second\"}", "no json", "{\"n\":\"x\",\"a\":\"third\"}"]);
     seen.extend(tail.next().await.unwrap());
     let parsed = |name: &str| -> Vec<String> {
         let found = seen.iter().filter_map(|record| record.parsed.iter().find(|(found, _)| found == name));
@@ -349,7 +349,7 @@ async fn tails_and_queries_return_the_output_of_pipeline_stages() {
     assert_eq!(parsed("name"), ["x", "x", "x"]);
     assert_eq!(seen[2].parsed[0], ("__error__".to_owned(), "LabelFilterErr".to_owned()));
     assert!(seen.iter().all(|record| record.labels.iter().next().is_none()));
-    let answer = world.ask(text, false).await.unwrap();
+    let answer = node.query(text, false).await.unwrap();
     let streams = answer["data"]["result"].as_array().unwrap();
     assert_eq!(streams.len(), 3);
     assert_eq!(streams[1]["stream"], serde_json::json!({ "a": "first", "name": "x" }), "{streams:?}");
@@ -357,33 +357,33 @@ async fn tails_and_queries_return_the_output_of_pipeline_stages() {
 
 #[tokio::test(start_paused = true)]
 async fn a_tail_continues_after_existing_records_and_across_leader_changes() {
-    let mut world = World::start(2).await;
-    world.store(0, 10, &["old", "1", "2"]);
-    world.store(1, 5, &["skipped"]);
-    world.store(1, 20, &["3"]);
-    let mut tail = world.tail("{app=\"x\"} != \"skipped\"").await.unwrap();
+    let mut node = TestNode::start(2).await;
+    node.store(0, 10, &["old", "1", "2"]);
+    node.store(1, 5, &["skipped"]);
+    node.store(1, 20, &["3"]);
+    let mut tail = node.tail("{app=\"x\"} != \"skipped\"").await.unwrap();
     let first = tail.next().await.unwrap();
     assert_eq!(lines(&first), ["1", "2", "3"], "the newest three, in timestamp order");
-    world.store(1, 1, &["4", "skipped", "5"]);
+    node.store(1, 1, &["4", "skipped", "5"]);
     assert_eq!(lines(&tail.next().await.unwrap()), ["4", "5"]);
-    world.lead(1, Some(NodeId(2)));
-    world.store(1, 1, &["6"]);
+    node.set_leader(1, Some(NodeId(2)));
+    node.store(1, 1, &["6"]);
     assert_eq!(lines(&tail.next().await.unwrap()), ["6"]);
-    world.lead(1, None);
-    world.store(1, 1, &["7"]);
+    node.set_leader(1, None);
+    node.store(1, 1, &["7"]);
     assert_eq!(lines(&tail.next().await.unwrap()), ["7"], "applied records are committed, so no leader is needed");
-    world.lead(1, Some(NODE));
-    world.store(0, 1, &["8"]);
+    node.set_leader(1, Some(NODE));
+    node.store(0, 1, &["8"]);
     assert_eq!(lines(&tail.next().await.unwrap()), ["8"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_tail_client_misses_no_records() {
-    let mut world = World::start(1).await;
-    let mut tail = world.tail("{app=\"x\"}").await.unwrap();
+    let mut node = TestNode::start(1).await;
+    let mut tail = node.tail("{app=\"x\"}").await.unwrap();
     let sent: Vec<String> = (0..40).map(|number| number.to_string()).collect();
     for line in &sent {
-        world.store(0, 1, &[line]);
+        node.store(0, 1, &[line]);
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     let mut seen = Vec::new();
@@ -395,14 +395,14 @@ async fn a_slow_tail_client_misses_no_records() {
 
 #[tokio::test(start_paused = true)]
 async fn a_stalled_client_is_disconnected_and_its_memory_is_released() {
-    let mut world = World::start(1).await;
-    world.store_long(10);
-    let queries = world.site.memory.queries.clone();
-    let mut read = world.unread().await.into_body();
+    let mut node = TestNode::start(1).await;
+    node.store_long(10);
+    let queries = node.context.memory.queries.clone();
+    let mut read = node.unread_response().await.into_body();
     let first = read.frame().await.unwrap().unwrap().into_data().unwrap();
     let (held, whole) = (queries.used(), 10 * 200_000);
     assert!((whole..2 * whole).contains(&held), "{held}");
-    let half = limits::ANSWER_SLOW_AFTER / 2;
+    let half = limits::RESPONSE_STALL_TIMEOUT / 2;
     tokio::time::sleep(half).await;
     let second = read.frame().await.unwrap().unwrap().into_data().unwrap();
     tokio::time::sleep(half + Duration::from_secs(1)).await;
@@ -411,57 +411,57 @@ async fn a_stalled_client_is_disconnected_and_its_memory_is_released() {
     assert!(queries.used() as usize <= first.len() + second.len() + 2_000, "{}", queries.used());
     assert!(read.frame().await.unwrap().is_err(), "a truncated response must end with an error");
     drop((first, second, read));
-    assert!(world.is_at_rest());
+    assert!(node.is_idle());
 }
 
 #[tokio::test(start_paused = true)]
 async fn response_memory_is_released_as_it_is_read_and_on_disconnect() {
-    let mut world = World::start(1).await;
-    world.store_long(10);
-    let queries = world.site.memory.queries.clone();
-    let mut read = world.unread().await.into_body();
+    let mut node = TestNode::start(1).await;
+    node.store_long(10);
+    let queries = node.context.memory.queries.clone();
+    let mut read = node.unread_response().await.into_body();
     let (mut held, mut bytes) = (queries.used(), Vec::new());
     while let Some(piece) = read.frame().await {
         bytes.extend_from_slice(&piece.unwrap().into_data().unwrap());
         assert!(queries.used() <= held);
         held = queries.used();
     }
-    assert!(world.is_at_rest());
+    assert!(node.is_idle());
     let whole: serde_json::Value = serde_json::from_slice(&bytes).unwrap();
     assert_eq!(whole["data"]["result"][0]["values"].as_array().unwrap().len(), 10);
-    let mut left = world.unread().await.into_body();
+    let mut left = node.unread_response().await.into_body();
     drop(left.frame().await);
     assert!(queries.used() > 0);
     drop(left);
-    assert!(world.is_at_rest());
+    assert!(node.is_idle());
 }
 
 #[tokio::test(start_paused = true)]
 async fn stalled_clients_neither_delay_small_queries_nor_exceed_the_memory_limit() {
-    let mut world = World::start(2).await;
-    world.store_long(200);
-    world.store(1, 1, &["short"]);
-    let gate = world.gate.clone();
-    let (queries, began) = (world.site.memory.queries.clone(), Instant::now());
+    let mut node = TestNode::start(2).await;
+    node.store_long(200);
+    node.store(1, 1, &["short"]);
+    let admission = node.admission.clone();
+    let (queries, began) = (node.context.memory.queries.clone(), Instant::now());
     let unread = async {
-        let asked = futures_util::future::join_all((0..10).map(|_| world.unread())).await;
-        (asked.iter().map(|answer| answer.status().as_u16()).collect::<Vec<_>>(), asked)
+        let request = futures_util::future::join_all((0..10).map(|_| node.unread_response())).await;
+        (request.iter().map(|answer| answer.status().as_u16()).collect::<Vec<_>>(), request)
     };
     let small = async {
         for _ in 0..100 {
             tokio::time::sleep(Duration::from_millis(100)).await;
             assert!(queries.used() <= queries.planned(), "{}", queries.used());
-            let asked = Instant::now();
+            let request = Instant::now();
             let found =
-                heard(&gate, "/loki/api/v1/query?time=1&query=count_over_time(%7Bapp%3D%22x%22%7D%5B1s%5D)").await;
+                heard(&admission, "/loki/api/v1/query?time=1&query=count_over_time(%7Bapp%3D%22x%22%7D%5B1s%5D)").await;
             assert_eq!(found.0, 200, "{}", found.1);
-            assert!(asked.elapsed() < Duration::from_millis(5), "{:?}", asked.elapsed());
+            assert!(request.elapsed() < Duration::from_millis(5), "{:?}", request.elapsed());
         }
     };
-    let ((statuses, asked), ()) = tokio::join!(unread, small);
+    let ((statuses, request), ()) = tokio::join!(unread, small);
     assert!(statuses.iter().all(|status| [200, 503].contains(status)), "{statuses:?}");
     assert!(statuses.contains(&200) && began.elapsed() < limits::QUERY_DEADLINE);
-    drop(asked);
+    drop(request);
     tokio::time::sleep(Duration::from_millis(1)).await;
-    assert!(world.is_at_rest());
+    assert!(node.is_idle());
 }

@@ -5,13 +5,13 @@ use crate::backup::metrics::BackupMetrics;
 use crate::backup::{Backups, seal};
 use crate::links::Method;
 use crate::listeners::http::admin;
-use crate::site::Site;
+use crate::context::NodeContext;
 
-pub fn service(site: &Site, backups: &Backups) -> Service {
-    site.metrics.register::<BackupMetrics>();
+pub fn service(context: &NodeContext, backups: &Backups) -> Service {
+    context.metrics.register::<BackupMetrics>();
     Service::new("backup")
         .child(backups.spec())
         .routes(admin::backup::routes(backups.clone()))
-        .routes(admin::restore::routes(site.clone()))
-        .peer_method(Method::Seal, site, |site, call| seal::serve(site, call.from, &call.body, call.answer))
+        .routes(admin::restore::routes(context.clone()))
+        .peer_method(Method::Seal, context, |context, call| seal::serve(context, call.from, &call.body, call.answer))
 }

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use super::Service;
-use crate::site::Site;
+use crate::context::NodeContext;
 use crate::supervision::{ChildSpec, ROOT};
 use crate::tls::Tls;
 use crate::tls::metrics::TlsMetrics;
-use crate::tls::watch::{Certificates, CertificatesArguments};
+use crate::tls::watch::{CertificateWatcher, CertificatesArguments};
 
 /// Without TLS, the service has no actor.
-pub fn service(site: &Site, tls: Option<Tls>) -> Service {
-    let (service, env, metrics) = (Service::new("certificates"), site.env.clone(), site.metrics.of::<TlsMetrics>());
+pub fn service(context: &NodeContext, tls: Option<Tls>) -> Service {
+    let (service, env, metrics) = (Service::new("certificates"), context.env.clone(), context.metrics.of::<TlsMetrics>());
     let Some(tls) = tls else { return service };
-    service.child(ChildSpec::new(&site.tree.seat("certificates", Some(ROOT)), site.env.knobs.isolated, move || {
-        (Certificates, CertificatesArguments { tls: tls.clone(), env: env.clone(), metrics: Arc::clone(&metrics) })
+    service.child(ChildSpec::new(&context.tree.register("certificates", Some(ROOT)), context.env.knobs.isolated, move || {
+        (CertificateWatcher, CertificatesArguments { tls: tls.clone(), env: env.clone(), metrics: Arc::clone(&metrics) })
     }))
 }

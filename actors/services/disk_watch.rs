@@ -3,15 +3,15 @@
 use super::Service;
 use crate::host::disk_watch::{DiskWatch, DiskWatchArguments};
 use crate::host::metrics;
-use crate::site::Site;
+use crate::context::NodeContext;
 use crate::supervision::{ChildSpec, ROOT};
 
-pub fn service(site: &Site) -> Service {
-    metrics::register(&site.metrics, &site.env.disk, &site.board);
-    let (limits, board, env) = (site.config.node.limits, site.board.clone(), site.env.clone());
+pub fn service(context: &NodeContext) -> Service {
+    metrics::register(&context.metrics, &context.env.disk, &context.state);
+    let (limits, node_state, env) = (context.config.node.limits, context.state.clone(), context.env.clone());
     Service::new("disk").child(ChildSpec::new(
-        &site.tree.seat("disk", Some(ROOT)),
-        site.env.knobs.isolated,
-        move || (DiskWatch, DiskWatchArguments { limits, board: board.clone(), env: env.clone() }),
+        &context.tree.register("disk", Some(ROOT)),
+        context.env.knobs.isolated,
+        move || (DiskWatch, DiskWatchArguments { limits, node_state: node_state.clone(), env: env.clone() }),
     ))
 }

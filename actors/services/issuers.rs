@@ -3,15 +3,15 @@
 use super::Service;
 use crate::issuers::{Issuers, IssuersActor};
 use crate::listeners::http::admin::login;
-use crate::site::Site;
+use crate::context::NodeContext;
 use crate::supervision::{ChildSpec, ROOT};
 
 /// Without configured issuers, the service has routes but no actor.
-pub fn service(site: &Site, issuers: &Issuers) -> Service {
+pub fn service(context: &NodeContext, issuers: &Issuers) -> Service {
     let service = Service::new("issuers").routes(login::routes(issuers.clone()));
     if issuers.is_empty() {
         return service;
     }
-    let (address, issuers) = (site.tree.seat("issuers", Some(ROOT)), issuers.clone());
-    service.child(ChildSpec::new(&address, site.env.knobs.isolated, move || (IssuersActor, issuers.clone())))
+    let (address, issuers) = (context.tree.register("issuers", Some(ROOT)), issuers.clone());
+    service.child(ChildSpec::new(&address, context.env.knobs.isolated, move || (IssuersActor, issuers.clone())))
 }

@@ -4,25 +4,25 @@ use std::sync::Arc;
 
 use super::Service;
 use super::metadata::MetadataHandle;
-use crate::inbound::Reception;
+use crate::inbound::PeerHandler;
 use crate::links::{Inbound, LinksActor, LinksArguments, SUPERVISOR, metrics};
-use crate::site::Site;
-use crate::supervision::{ChildSpec, ROOT, Restart};
+use crate::context::NodeContext;
+use crate::supervision::{ChildSpec, ROOT, RestartPolicy};
 use crate::transport::Transport;
 
 /// `transport` is `None` on a single node and in the simulation.
-pub fn service(site: &Site, transport: Option<Transport>, metadata: &MetadataHandle) -> Service {
-    metrics::register(&site.metrics, &site.links);
-    let (address, site, metadata) = (site.tree.seat(SUPERVISOR, Some(ROOT)), site.clone(), metadata.clone());
+pub fn service(context: &NodeContext, transport: Option<Transport>, metadata: &MetadataHandle) -> Service {
+    metrics::register(&context.metrics, &context.links);
+    let (address, context, metadata) = (context.tree.register(SUPERVISOR, Some(ROOT)), context.clone(), metadata.clone());
     Service::new(SUPERVISOR).child_with_peer_methods(move |methods| {
         let inbound: Arc<dyn Inbound> =
-            Arc::new(Reception::new(site.clone(), metadata.address.clone(), metadata.greeting(), methods.clone()));
-        ChildSpec::new(&address, Restart::VITAL, move || {
+            Arc::new(PeerHandler::new(context.clone(), metadata.address.clone(), metadata.greeting(), methods.clone()));
+        ChildSpec::new(&address, RestartPolicy::VITAL, move || {
             let arguments = LinksArguments {
-                links: site.links.clone(),
-                env: site.env.clone(),
+                links: context.links.clone(),
+                env: context.env.clone(),
                 inbound: Arc::clone(&inbound),
-                cluster: site.board.cluster().subscribe(),
+                cluster: context.state.cluster().subscribe(),
                 transport: transport.iter().flat_map(Transport::specs).collect(),
             };
             (LinksActor, arguments)

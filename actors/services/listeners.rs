@@ -5,43 +5,43 @@ use tokio::sync::watch;
 
 use super::Service;
 use crate::host::descriptors;
-use crate::listeners::http::server::listener::{HttpArguments, HttpListener, Listening};
+use crate::listeners::http::server::listener::{HttpArguments, HttpListener, ListenerSockets};
 use crate::listeners::http::server::service::HttpService;
 use crate::listeners::http::server::slots::ConnectionSlots;
 use crate::listeners::metrics::ListenerMetrics;
 use crate::listeners::port_listener::PortListener;
-use crate::site::Site;
-use crate::supervision::{ChildSpec, Restart};
+use crate::context::NodeContext;
+use crate::supervision::{ChildSpec, RestartPolicy};
 
 const SUPERVISOR: &str = "listeners";
 
 /// Without `listening`, the supervisor has no children. `closing` becomes true when the node shuts down.
 pub fn service(
-    site: &Site,
-    listening: Option<Listening>,
+    context: &NodeContext,
+    listening: Option<ListenerSockets>,
     http: HttpService,
     closing: watch::Receiver<bool>,
 ) -> Service {
-    site.metrics.register::<ListenerMetrics>();
-    let insecure = site.config.node.insecure.into();
-    site.metrics.gauge("insecure", "1 if a listener accepts remote connections without TLS", move || Some(insecure));
+    context.metrics.register::<ListenerMetrics>();
+    let insecure = context.config.node.insecure.into();
+    context.metrics.gauge("insecure", "1 if a listener accepts remote connections without TLS", move || Some(insecure));
     let arguments = listening.map(|listening| {
-        let places = connection_slots(site.config.node.limits.connections_max);
-        HttpArguments { listening, service: http, places, closing }
+        let slots = connection_slots(context.config.node.limits.connections_max);
+        HttpArguments { listening, service: http, slots, closing }
     });
-    let for_child = site.clone();
+    let for_child = context.clone();
     Service::new(SUPERVISOR)
-        .supervisor(site, move || arguments.iter().flat_map(|http| listeners(&for_child, http)).collect())
+        .supervisor(context, move || arguments.iter().flat_map(|http| listeners(&for_child, http)).collect())
 }
 
-fn listeners(site: &Site, http: &HttpArguments) -> Vec<ChildSpec> {
+fn listeners(context: &NodeContext, http: &HttpArguments) -> Vec<ChildSpec> {
     // The HTTP listener starts first so that it stops last: it waits for the connections of all listeners to close.
-    let (address, arguments) = (site.tree.seat("listeners/http", Some(SUPERVISOR)), http.clone());
-    let mut specs = vec![ChildSpec::new(&address, Restart::VITAL, move || (HttpListener, arguments.clone()))];
+    let (address, arguments) = (context.tree.register("listeners/http", Some(SUPERVISOR)), http.clone());
+    let mut specs = vec![ChildSpec::new(&address, RestartPolicy::VITAL, move || (HttpListener, arguments.clone()))];
     for (number, port) in (1..).zip(&http.listening.ports).filter(|(_, port)| port.http().is_none()) {
-        let address = site.tree.seat(&format!("listeners/{}-{number}", port.protocol()), Some(SUPERVISOR));
+        let address = context.tree.register(&format!("listeners/{}-{number}", port.protocol()), Some(SUPERVISOR));
         let arguments = (port.clone(), http.clone());
-        specs.push(ChildSpec::new(&address, site.env.knobs.isolated, move || (PortListener, arguments.clone())));
+        specs.push(ChildSpec::new(&address, context.env.knobs.isolated, move || (PortListener, arguments.clone())));
     }
     specs
 }

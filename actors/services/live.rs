@@ -3,15 +3,15 @@
 use super::Service;
 use crate::links::Method;
 use crate::listeners::http::admin;
-use crate::live::{Live, peers};
-use crate::site::Site;
+use crate::live::{LiveUpdates, peers};
+use crate::context::NodeContext;
 
-pub fn service(site: &Site) -> Service {
-    let live = Live::new(site.clone());
+pub fn service(context: &NodeContext) -> Service {
+    let live = LiveUpdates::new(context.clone());
     Service::new("live")
         .routes(admin::live::routes(live.clone()))
         .peer_method(Method::Live, &live, |live, call| live.serve(&call.body, call.answer))
-        .peer_method(Method::Tree, site, |site, call| peers::serve_tree(site, call.answer))
-        .peer_method(Method::Crash, site, |site, call| peers::serve_crash(site, &call.body, call.answer))
-        .peer_method(Method::Copies, site, |site, call| peers::serve_copies(site, call.answer))
+        .peer_method(Method::Tree, context, |context, call| peers::serve_tree(context, call.answer))
+        .peer_method(Method::Crash, context, |context, call| peers::serve_crash(context, &call.body, call.answer))
+        .peer_method(Method::Copies, context, |context, call| peers::serve_transfers(context, call.answer))
 }

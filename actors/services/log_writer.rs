@@ -5,16 +5,16 @@ use std::sync::Mutex;
 use millpond::storage::wal::Wal;
 
 use super::Service;
-use crate::log_writer::{LogWriter, LogWriterArguments, WalMetrics};
-use crate::site::Site;
-use crate::supervision::{ChildSpec, Restart};
+use crate::wal_writer::{WalWriter, WalWriterArguments, WalMetrics};
+use crate::context::NodeContext;
+use crate::supervision::{ChildSpec, RestartPolicy};
 
 /// `wal` must be recovered and synced. The log writer is never restarted: if it fails, the node stops.
-pub fn service(site: &Site, wal: Wal) -> Service {
-    let (env, board, metrics) = (site.env.clone(), site.board.clone(), site.metrics.of::<WalMetrics>());
-    let arguments = Mutex::new(Some(LogWriterArguments { wal, env, board, metrics }));
-    Service::new("log-writer").child(ChildSpec::new(&site.log, Restart::NEVER, move || {
+pub fn service(context: &NodeContext, wal: Wal) -> Service {
+    let (env, node_state, metrics) = (context.env.clone(), context.state.clone(), context.metrics.of::<WalMetrics>());
+    let arguments = Mutex::new(Some(WalWriterArguments { wal, env, node_state, metrics }));
+    Service::new("log-writer").child(ChildSpec::new(&context.log_writer, RestartPolicy::NEVER, move || {
         let arguments = arguments.lock().ok().and_then(|mut arguments| arguments.take());
-        (LogWriter, arguments.expect("the log writer is started only once"))
+        (WalWriter, arguments.expect("the log writer is started only once"))
     }))
 }

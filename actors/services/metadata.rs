@@ -2,44 +2,44 @@
 
 use std::sync::Arc;
 
-use millpond::cluster::{Ages, Formation, Identity};
+use millpond::cluster::{Generations, Formation, NodeIdentity};
 use tokio::sync::watch;
 
 use super::Service;
 use crate::links::Method;
 use crate::listeners::http::admin::{access, cluster, nodes};
-use crate::metadata::{Greeting, Metadata, MetadataArguments, MetadataMessage, govern, leadership, settings};
-use crate::site::Site;
-use crate::site::registry::SharedRegistry;
-use crate::supervision::{Address, ChildSpec, ROOT, Restart};
+use crate::metadata::{Handshake, MetadataSupervisor, MetadataArguments, MetadataMessage, propose, leadership, settings};
+use crate::context::NodeContext;
+use crate::context::registry::SharedRegistry;
+use crate::supervision::{Address, ChildSpec, ROOT, RestartPolicy};
 
 /// Gives other services access to the metadata actor and to the handshake that it publishes.
 #[derive(Clone, Debug)]
 pub struct MetadataHandle {
     pub(super) address: Address<MetadataMessage>,
-    greeting: watch::Sender<Arc<Greeting>>,
+    greeting: watch::Sender<Arc<Handshake>>,
 }
 
 impl MetadataHandle {
-    /// `identity` and `ages` are the values stored in the data directory.
-    pub fn new(site: &Site, identity: Identity, ages: Ages) -> Self {
-        let formation = Formation::new(settings(site), identity).aged(ages);
-        let greeting = Greeting::new(formation, site.env.boot, Arc::clone(&site.build));
-        Self { address: site.tree.seat("metadata", Some(ROOT)), greeting: watch::Sender::new(Arc::new(greeting)) }
+    /// `identity` and `generations` are the values stored in the data directory.
+    pub fn new(context: &NodeContext, identity: NodeIdentity, generations: Generations) -> Self {
+        let formation = Formation::new(settings(context), identity).with_generations(generations);
+        let greeting = Handshake::new(formation, context.env.boot, Arc::clone(&context.build));
+        Self { address: context.tree.register("metadata", Some(ROOT)), greeting: watch::Sender::new(Arc::new(greeting)) }
     }
 
-    pub(super) fn greeting(&self) -> watch::Receiver<Arc<Greeting>> {
+    pub(super) fn greeting(&self) -> watch::Receiver<Arc<Handshake>> {
         self.greeting.subscribe()
     }
 }
 
-pub fn service(site: &Site, handle: &MetadataHandle, registry: SharedRegistry) -> Service {
-    let arguments = MetadataArguments { site: site.clone(), registry, greeting: handle.greeting.clone() };
+pub fn service(context: &NodeContext, handle: &MetadataHandle, registry: SharedRegistry) -> Service {
+    let arguments = MetadataArguments { context: context.clone(), registry, greeting: handle.greeting.clone() };
     Service::new("metadata")
-        .child(ChildSpec::new(&handle.address, Restart::VITAL, move || (Metadata, arguments.clone())))
-        .routes(nodes::routes(site.clone(), handle.greeting()))
-        .routes(cluster::routes(site.clone()))
-        .routes(access::routes(site.clone()))
-        .peer_method(Method::Govern, site, |site, call| govern::serve(site, call.body, call.answer))
-        .peer_method(Method::Transfer, site, |site, call| leadership::serve(site, &call.body, call.answer))
+        .child(ChildSpec::new(&handle.address, RestartPolicy::VITAL, move || (MetadataSupervisor, arguments.clone())))
+        .routes(nodes::routes(context.clone(), handle.greeting()))
+        .routes(cluster::routes(context.clone()))
+        .routes(access::routes(context.clone()))
+        .peer_method(Method::Govern, context, |context, call| propose::serve(context, call.body, call.answer))
+        .peer_method(Method::Transfer, context, |context, call| leadership::serve(context, &call.body, call.answer))
 }

@@ -37,8 +37,8 @@ use std::sync::Arc;
 use crate::inbound::{DuplicatePeerMethod, PeerCall, PeerMethodHandler, PeerMethods};
 use crate::links::Method;
 use crate::listeners::http::routes::Routes;
-use crate::site::Site;
-use crate::supervision::{ChildSpec, ROOT, Restart, SupervisorActor, SupervisorMessage};
+use crate::context::NodeContext;
+use crate::supervision::{ChildSpec, ROOT, RestartPolicy, SupervisorActor, SupervisorMessage};
 
 /// Creates a child spec once the peer methods of all services are known.
 type ChildFactory = Box<dyn FnOnce(&PeerMethods) -> ChildSpec + Send>;
@@ -69,9 +69,9 @@ impl Service {
     }
 
     /// Adds a vital supervisor that has the service's name and no work of its own. Each of its incarnations calls `children`.
-    pub fn supervisor(self, site: &Site, children: impl Fn() -> Vec<ChildSpec> + Send + Sync + 'static) -> Self {
-        let address = site.tree.seat::<SupervisorMessage>(self.name, Some(ROOT));
-        self.child(ChildSpec::new(&address, Restart::VITAL, move || (SupervisorActor, children())))
+    pub fn supervisor(self, context: &NodeContext, children: impl Fn() -> Vec<ChildSpec> + Send + Sync + 'static) -> Self {
+        let address = context.tree.register::<SupervisorMessage>(self.name, Some(ROOT));
+        self.child(ChildSpec::new(&address, RestartPolicy::VITAL, move || (SupervisorActor, children())))
     }
 
     /// Adds HTTP routes. Each route declares the access that it requires.

@@ -5,16 +5,16 @@ use crate::inbound::PeerCall;
 use crate::links::Method;
 use crate::listeners::http;
 use crate::query::metrics::QueryMetrics;
-use crate::query::{QueryGate, SUPERVISOR};
-use crate::site::Site;
+use crate::query::{QueryAdmission, SUPERVISOR};
+use crate::context::NodeContext;
 
-pub fn service(site: &Site, queries: &QueryGate) -> Service {
-    site.metrics.register::<QueryMetrics>();
-    let read = |queries: &QueryGate, call: PeerCall| queries.serve_peer(call.from, &call.body, call.answer);
+pub fn service(context: &NodeContext, queries: &QueryAdmission) -> Service {
+    context.metrics.register::<QueryMetrics>();
+    let read = |queries: &QueryAdmission, call: PeerCall| queries.serve_peer(call.from, &call.body, call.answer);
     Service::new(SUPERVISOR)
-        .child(queries.supervisor(site))
+        .child(queries.supervisor(context))
         .routes(http::query::routes(queries.clone()))
         .peer_method(Method::Scan, queries, read)
         .peer_method(Method::Records, queries, read)
-        .peer_method(Method::Leave, queries, |queries, call| queries.leave_peer(call.from, &call.body, call.answer))
+        .peer_method(Method::Leave, queries, |queries, call| queries.cancel_peer_read(call.from, &call.body, call.answer))
 }

@@ -11,26 +11,26 @@ use crate::messages::ReplicaMessage;
 use crate::messages::append::AppendReply;
 use crate::shards::copies::{blocks, source};
 use crate::shards::{Shards, ShardsArguments, metrics};
-use crate::site::Site;
-use crate::site::folder::Folder;
-use crate::site::registry::SharedRegistry;
-use crate::supervision::{ChildSpec, ROOT, Restart};
+use crate::context::NodeContext;
+use crate::context::group_dir::GroupDir;
+use crate::context::registry::SharedRegistry;
+use crate::supervision::{ChildSpec, ROOT, RestartPolicy};
 
-pub fn service(site: &Site, registry: SharedRegistry) -> Service {
-    metrics::register(&site.metrics, &site.board);
-    let arguments = ShardsArguments { site: site.clone(), registry, writing: Folder::default() };
-    let address = site.tree.seat("shards", Some(ROOT));
+pub fn service(context: &NodeContext, registry: SharedRegistry) -> Service {
+    metrics::register(&context.metrics, &context.state);
+    let arguments = ShardsArguments { context: context.clone(), registry, write_lock: GroupDir::default() };
+    let address = context.tree.register("shards", Some(ROOT));
     Service::new("shards")
-        .child(ChildSpec::new(&address, Restart::VITAL, move || (Shards, arguments.clone())))
-        .routes(admin::shards::routes(site.clone()))
-        .peer_method(Method::Append, site, append)
-        .peer_method(Method::Manifest, site, |site, call| source::manifest(site, call.from, call.body, call.answer))
-        .peer_method(Method::Chunk, site, |site, call| source::chunk(site, call.from, call.body, call.answer))
-        .peer_method(Method::Block, site, |site, call| blocks::serve(site, &call.body, call.answer))
+        .child(ChildSpec::new(&address, RestartPolicy::VITAL, move || (Shards, arguments.clone())))
+        .routes(admin::shards::routes(context.clone()))
+        .peer_method(Method::Append, context, append)
+        .peer_method(Method::Manifest, context, |context, call| source::manifest(context, call.from, call.body, call.answer))
+        .peer_method(Method::Chunk, context, |context, call| source::chunk(context, call.from, call.body, call.answer))
+        .peer_method(Method::Block, context, |context, call| blocks::serve(context, &call.body, call.answer))
 }
 
 /// Proposes an entry that a peer has forwarded. The body is the shard id as a little-endian `u32`, followed by the command.
-fn append(site: &Site, PeerCall { mut body, answer, .. }: PeerCall) {
+fn append(context: &NodeContext, PeerCall { mut body, answer, .. }: PeerCall) {
     if body.len() < 4 {
         answer.send(Err(Fault::application(Bytes::from_static(b"the forwarded entry has no shard id"))));
         return;
@@ -42,7 +42,7 @@ fn append(site: &Site, PeerCall { mut body, answer, .. }: PeerCall) {
     }
     // If the replica is not running, the reply is dropped, which tells the peer that the outcome is unknown.
     let reply = AppendReply::peer(answer);
-    if let Some(replica) = site.board.shards().replica(shard) {
+    if let Some(replica) = context.state.shards().replica(shard) {
         let _ = replica.cast(ReplicaMessage::Append { payload: body, reply });
     }
 }

@@ -9,13 +9,13 @@ use super::metadata::MetadataHandle;
 use crate::backup::Backups;
 use crate::listeners::http::admin::ops;
 use crate::listeners::http::web;
-use crate::site::Site;
+use crate::context::NodeContext;
 use crate::supervision;
 
-pub fn service(site: &Site, metadata: &MetadataHandle, backups: &Backups) -> Service {
-    site.metrics.insert("build", "The version of this node", Info::new([("version", site.build.version.clone())]));
-    site.board.register_metrics(&site.metrics, Arc::clone(&site.env.clock));
-    site.memory.register_metrics(&site.metrics);
-    supervision::metrics::register(&site.metrics, &site.tree);
-    Service::new("status").routes(ops::routes(site, metadata.greeting(), backups.clone())).routes(web::routes())
+pub fn service(context: &NodeContext, metadata: &MetadataHandle, backups: &Backups) -> Service {
+    context.metrics.insert("build", "The version of this node", Info::new([("version", context.build.version.clone())]));
+    context.state.register_metrics(&context.metrics, Arc::clone(&context.env.clock));
+    context.memory.register_metrics(&context.metrics);
+    supervision::metrics::register(&context.metrics, &context.tree);
+    Service::new("status").routes(ops::routes(context, metadata.greeting(), backups.clone())).routes(web::routes())
 }

@@ -16,34 +16,34 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::boot::{DataDir, Handles, assemble};
+use crate::boot::{DataDir, BootHandles, assemble};
 use crate::clock::Clock;
 use crate::env::Env;
 use crate::env::knobs::Knobs;
-use crate::host::system::{MachineClock, MachineEnd, MachineRandom, MachineThreads, NoPeers};
+use crate::host::system::{SystemClock, ProcessExit, SystemRandom, SystemThreads, NoPeers};
 use crate::links::tests::detached_answer;
 use crate::listeners::http::auth::ConnectionInfo;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass};
 use crate::metrics::tests::assert_scraped;
 use crate::metrics::{MetricSet, Metrics};
 use crate::node::Node;
-use crate::supervision::{Actor, ActorError, Address, Own};
+use crate::supervision::{Actor, ActorError, Address, SelfRef};
 
 fn single_node() -> Node {
     let (config, disk) = (Config::single(), Arc::new(LossyDisk::new(1)) as Arc<dyn Disk>);
-    let (node, clock) = (config.node.id, Arc::new(MachineClock) as Arc<dyn Clock>);
+    let (node, clock) = (config.node.id, Arc::new(SystemClock) as Arc<dyn Clock>);
     let data_dir = DataDir::open(&disk, node, WalOptions::default(), clock.now(), [1, 2, 3]).unwrap();
     let boot = data_dir.identity.boot;
-    let handles = Handles::new(&config, boot, Arc::clone(&clock));
+    let handles = BootHandles::new(&config, boot, Arc::clone(&clock));
     let env = Env {
         node,
         boot,
         clock,
-        random: Arc::new(MachineRandom),
+        random: Arc::new(SystemRandom),
         disk,
         peers: Arc::new(NoPeers),
-        blocking: Arc::new(MachineThreads::start().unwrap()),
-        halt: Arc::new(MachineEnd),
+        blocking: Arc::new(SystemThreads::start().unwrap()),
+        halt: Arc::new(ProcessExit),
         knobs: Knobs::default(),
     };
     assemble(config, env, handles, data_dir, None, None)
@@ -67,11 +67,11 @@ impl Actor for Bell {
     type Arguments = Arc<BellMetrics>;
     type State = Arc<BellMetrics>;
 
-    async fn pre_start(&self, _: &Own<Ring>, metrics: Arc<BellMetrics>) -> Result<Self::State, ActorError> {
+    async fn pre_start(&self, _: &SelfRef<Ring>, metrics: Arc<BellMetrics>) -> Result<Self::State, ActorError> {
         Ok(metrics)
     }
 
-    async fn handle(&self, _: &Own<Ring>, reply: Ring, metrics: &mut Self::State) -> Result<(), ActorError> {
+    async fn handle(&self, _: &SelfRef<Ring>, reply: Ring, metrics: &mut Self::State) -> Result<(), ActorError> {
         let _ = reply.send(metrics.0.inc() + 1);
         Ok(())
     }
@@ -84,9 +84,9 @@ fn ring(bell: &Address<Ring>) -> oneshot::Receiver<u64> {
 }
 
 /// Returns a service with an actor, a route, a peer method and a metric. `peer_methods` receives the node's complete table.
-fn bell_service(site: &Site, method: Method, peer_methods: oneshot::Sender<PeerMethods>) -> Service {
-    let (address, metrics) = (site.tree.seat("bell", Some(ROOT)), site.metrics.of::<BellMetrics>());
-    let spec = ChildSpec::new(&address, Restart::ISOLATED, move || (Bell, Arc::clone(&metrics)));
+fn bell_service(context: &NodeContext, method: Method, peer_methods: oneshot::Sender<PeerMethods>) -> Service {
+    let (address, metrics) = (context.tree.register("bell", Some(ROOT)), context.metrics.of::<BellMetrics>());
+    let spec = ChildSpec::new(&address, RestartPolicy::ISOLATED, move || (Bell, Arc::clone(&metrics)));
     let handler = |bell: Address<Ring>, _: Request| async move { ring(&bell).await.unwrap().to_string() };
     Service::new("bell")
         .child_with_peer_methods(move |methods| {
@@ -106,12 +106,12 @@ async fn a_new_service_needs_only_an_entry_in_the_list() {
     let (mut node, (sender, peer_methods)) = (single_node(), oneshot::channel());
     // Every wire number is in use, so the test frees one.
     node.services.retain(|service| service.name != "live");
-    node.services.push(bell_service(&node.site, Method::Live, sender));
+    node.services.push(bell_service(&node.context, Method::Live, sender));
     let node = node.start().await.unwrap();
-    let site = node.site();
-    assert_scraped(&site.metrics, &["millpond_actor_running{actor=\"bell\"} 1", "millpond_bell_rings_total 0"]);
+    let context = node.context();
+    assert_scraped(&context.metrics, &["millpond_actor_running{actor=\"bell\"} 1", "millpond_bell_rings_total 0"]);
 
-    let call = PeerCall { from: NodeId(2), body: Bytes::new(), answer: detached_answer(&site.tree) };
+    let call = PeerCall { from: NodeId(2), body: Bytes::new(), answer: detached_answer(&context.tree) };
     peer_methods.await.unwrap().dispatch(Method::Live, call);
 
     assert!(
@@ -124,14 +124,14 @@ async fn a_new_service_needs_only_an_entry_in_the_list() {
     let response = node.http().serve(request, &ConnectionInfo::default()).await;
     assert_eq!(response.status(), StatusCode::OK);
     assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "2", "the peer and the client each rang once");
-    assert_scraped(&site.metrics, &["millpond_bell_rings_total 2"]);
+    assert_scraped(&context.metrics, &["millpond_bell_rings_total 2"]);
     node.stop("the test is over").await;
 }
 
 #[tokio::test]
 async fn a_node_does_not_start_if_two_services_claim_one_peer_method() {
     let mut node = single_node();
-    node.services.push(bell_service(&node.site, Method::Live, oneshot::channel().0));
+    node.services.push(bell_service(&node.context, Method::Live, oneshot::channel().0));
     let error = node.start().await.unwrap_err().to_string();
     assert_eq!(error, "the peer method Live is registered by both the `live` and the `bell` service");
 }
@@ -147,12 +147,12 @@ async fn every_peer_method_has_a_handler() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_node_lists_the_metrics_of_idle_subsystems() {
     let node = single_node().start().await.unwrap();
-    let metrics = &node.site().metrics;
+    let metrics = &node.context().metrics;
     let families: BTreeSet<String> = metrics.families().into_iter().map(|family| family.name).collect();
     for name in ["ingest_requests", "queries", "transfers", "repairs", "backups", "certificate_expires_seconds"] {
         assert!(families.contains(&format!("millpond_{name}")), "{name} is missing in {families:?}");
     }
-    let build = format!("millpond_build_info{{version=\"{}\"}} 1", node.site().build.version);
+    let build = format!("millpond_build_info{{version=\"{}\"}} 1", node.context().build.version);
     assert_scraped(metrics, &[&build, "millpond_insecure 0", "millpond_unknown_paths_total 0"]);
     node.stop("the test is over").await;
 }

@@ -6,7 +6,7 @@ use millpond::consensus::Role;
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::Counter;
 
-use crate::board::{Board, Follower, Standing};
+use crate::state::{NodeState, FollowerProgress, ReplicaReport};
 use crate::metrics::{CounterFamily, DurationHistogram, MetricSet, Metrics};
 
 /// Metrics of commits, seals, compaction and retention.
@@ -139,18 +139,18 @@ impl ScrubMetrics {
 }
 
 /// Registers all metrics of this module, including the gauges that are read from the status of the shards.
-pub fn register(metrics: &Metrics, state: &Board) {
+pub fn register(metrics: &Metrics, state: &NodeState) {
     metrics.register::<ShardMetrics>();
     metrics.register::<TransferMetrics>();
     metrics.register::<ScrubMetrics>();
 
     let for_roles = state.clone();
     metrics.sampled("shard_role", "The Raft role of this node's replica of a shard", MetricType::Gauge, move || {
-        let role = |status: &Standing| ("role", format!("{:?}", status.role).to_lowercase());
+        let role = |status: &ReplicaReport| ("role", format!("{:?}", status.role).to_lowercase());
         for_roles.shards().statuses().iter().map(|status| ([shard_label(status), role(status)], 1)).collect()
     });
 
-    let per_shard = |name, help, read: fn(&Standing) -> Option<u64>| {
+    let per_shard = |name, help, read: fn(&ReplicaReport) -> Option<u64>| {
         let state = state.clone();
         metrics.sampled(name, help, MetricType::Gauge, move || {
             state.shards().statuses().iter().filter_map(|status| Some(([shard_label(status)], read(status)?))).collect()
@@ -167,7 +167,7 @@ pub fn register(metrics: &Metrics, state: &Board) {
         follower_lag,
     );
 
-    let count_shards = |name, help, matches: fn(&Standing) -> bool| {
+    let count_shards = |name, help, matches: fn(&ReplicaReport) -> bool| {
         let state = state.clone();
         metrics.gauge(name, help, move || Some(state.shards().statuses().into_iter().filter(matches).count() as u64));
     };
@@ -179,17 +179,17 @@ pub fn register(metrics: &Metrics, state: &Board) {
     count_shards("leaderless_shards", "Shards for which this node knows no leader", |status| status.leader.is_none());
 }
 
-fn shard_label(status: &Standing) -> (&'static str, String) {
+fn shard_label(status: &ReplicaReport) -> (&'static str, String) {
     ("shard", status.shard.0.to_string())
 }
 
-fn follower_lag(status: &Standing) -> Option<u64> {
+fn follower_lag(status: &ReplicaReport) -> Option<u64> {
     let slowest = status.followers.iter().map(|follower| follower.matched).min()?;
     (status.role == Role::Leader).then(|| status.committed.0.saturating_sub(slowest.0))
 }
 
-fn is_under_replicated(status: &Standing) -> bool {
-    let is_in_sync = |follower: &Follower| follower.active && follower.caught_up && !follower.needs_snapshot;
+fn is_under_replicated(status: &ReplicaReport) -> bool {
+    let is_in_sync = |follower: &FollowerProgress| follower.active && follower.caught_up && !follower.needs_snapshot;
     status.role == Role::Leader && !status.followers.iter().all(is_in_sync)
 }
 
@@ -230,9 +230,9 @@ mod tests {
     #[test]
     fn gauges_follow_the_status_of_the_shards() {
         let registry = Metrics::default();
-        let state = Board::new(NodeId(1), 2, &test_tree(false));
+        let state = NodeState::new(NodeId(1), 2, &test_tree(false));
         register(&registry, &state);
-        let follower = Follower {
+        let follower = FollowerProgress {
             replica: ReplicaId(2),
             learner: false,
             caught_up: false,
@@ -241,12 +241,12 @@ mod tests {
             active: true,
             needs_snapshot: false,
         };
-        state.shards().set_status(Standing {
+        state.shards().set_status(ReplicaReport {
             role: Role::Leader,
             leader: Some(NodeId(1)),
             committed: Index(42),
             followers: vec![follower],
-            ..Standing::unknown(ShardId(1))
+            ..ReplicaReport::unknown(ShardId(1))
         });
         assert_scraped(
             &registry,

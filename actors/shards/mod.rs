@@ -1,7 +1,7 @@
 //! The `shards` actor: supervises one `shard-N` subtree for each replica that the cluster assigns to this node.
 //!
 //! Parent: `node`. When the cluster state changes, it reconciles the local replicas with the assignments:
-//! - A new replica is recorded durably in the [`Roster`] before it starts.
+//! - A new replica is recorded durably in the [`LocalReplicas`] before it starts.
 //! - A removed replica gets a tombstone there and is stopped. Then its Raft log and files are deleted.
 //!
 //! It also sends ticks to every replica, and requests seals of the largest heads if the node exceeds its head memory limit. After a restart
@@ -10,7 +10,7 @@
 pub mod copies;
 pub mod metrics;
 pub mod replica;
-pub mod roster;
+pub mod local_replicas;
 pub mod scrubber;
 pub mod sealer;
 pub mod snapshotter;
@@ -18,29 +18,29 @@ use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use millpond::class::Class;
-use millpond::cluster::Cluster;
+use millpond::class::ErrorClass;
+use millpond::cluster::ClusterState;
 use millpond::entry::Members;
 use millpond::id::{NodeId, ReplicaId, ShardId};
 use millpond::limits;
-use millpond::merging;
-use millpond::storage::copy;
+use millpond::compaction;
+use millpond::storage::snapshot_transfer;
 
-use crate::board::Standing as SeatStanding;
-use crate::board::heads::{Budget, Head};
-use crate::env::End;
-use crate::log_writer::LogWriterMessage;
+use crate::state::ReplicaReport as SeatStanding;
+use crate::state::heads::{HeadLimits, HeadUsage};
+use crate::env::ExitReason;
+use crate::wal_writer::WalWriterMessage;
 use crate::messages::ReplicaMessage;
 use crate::shards::copies::fetcher::fetcher_spec;
 use crate::shards::replica::{ReplicaActor, ReplicaArguments};
-use crate::shards::roster::{Roster, Standing};
-use crate::shards::scrubber::{scrubber_seat, scrubber_spec};
+use crate::shards::local_replicas::{LocalReplicas, LocalReplicaState};
+use crate::shards::scrubber::{scrubber_address, scrubber_spec};
 use crate::shards::sealer::{Sealer, SealerArguments};
 use crate::shards::snapshotter::{Snapshotter, SnapshotterArguments};
-use crate::site::Site;
-use crate::site::folder::Folder;
-use crate::site::registry::SharedRegistry;
-use crate::supervision::{Actor, ActorError, ChildSpec, Children, Own, SupervisorActor, SupervisorMessage};
+use crate::context::NodeContext;
+use crate::context::group_dir::GroupDir;
+use crate::context::registry::SharedRegistry;
+use crate::supervision::{Actor, ActorError, ChildSpec, Children, SelfRef, SupervisorActor, SupervisorMessage};
 use tokio::time::Instant;
 
 #[derive(Debug)]
@@ -49,11 +49,11 @@ pub enum ShardsMessage {
     ClusterChanged,
     Tick,
     /// A write of the local replica list ended.
-    Saved(Result<Roster, (Class, String)>),
+    Saved(Result<LocalReplicas, (ErrorClass, String)>),
     /// Retries writing the local replica list.
-    SaveAgain,
+    RetrySave,
     /// The deletion of a removed replica's files ended. `Ok(false)` means that some are still leased to a transfer.
-    Cleared(ShardId, Result<bool, String>),
+    FilesDeleted(ShardId, Result<bool, String>),
 }
 
 /// Supervises the shards of a node.
@@ -62,56 +62,56 @@ pub struct Shards;
 
 #[derive(Clone, Debug)]
 pub struct ShardsArguments {
-    pub site: Site,
+    pub context: NodeContext,
     /// Stores the local replica list.
     pub registry: SharedRegistry,
     /// Serializes writes of the local replica list, also across restarts of this actor.
-    pub writing: Folder,
+    pub write_lock: GroupDir,
 }
 
 #[derive(Debug)]
 pub struct ShardsState {
-    myself: Own<ShardsMessage>,
-    site: Site,
+    myself: SelfRef<ShardsMessage>,
+    context: NodeContext,
     registry: SharedRegistry,
-    writing: Folder,
+    write_lock: GroupDir,
     children: Children,
     /// The durable replica list. A replica is started or deleted only after this list records it.
-    roster: Roster,
+    local_replicas: LocalReplicas,
     /// True while a newer list is being written.
     saving: bool,
-    seats: BTreeMap<ShardId, Seat>,
+    replicas: BTreeMap<ShardId, RunningReplica>,
     ticks: u64,
 }
 
 /// A replica on this node that is running or being removed.
 #[derive(Debug)]
-struct Seat {
+struct RunningReplica {
     replica: ReplicaId,
-    phase: Phase,
+    phase: RunPhase,
     /// True once the deletion of its Raft log was requested.
-    forgotten: bool,
+    raft_log_deleted: bool,
     /// The earliest time for the next attempt to delete its files.
     not_before: Instant,
 }
 
-impl Seat {
-    fn new(replica: ReplicaId, phase: Phase) -> Self {
-        Self { replica, phase, forgotten: false, not_before: Instant::now() }
+impl RunningReplica {
+    fn new(replica: ReplicaId, phase: RunPhase) -> Self {
+        Self { replica, phase, raft_log_deleted: false, not_before: Instant::now() }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum RunPhase {
     Running,
     /// The replica was removed and its actors are stopping.
     Stopping,
     /// The replica's files are being deleted.
-    Clearing,
+    Deleting,
 }
 
 /// The number of tick messages between checks of head memory and pending deletions.
-const LOOK_EVERY_TICKS: u64 = 2;
+const CHECK_INTERVAL_TICKS: u64 = 2;
 
 impl Actor for Shards {
     type Message = ShardsMessage;
@@ -120,46 +120,46 @@ impl Actor for Shards {
 
     async fn pre_start(
         &self,
-        myself: &Own<ShardsMessage>,
+        myself: &SelfRef<ShardsMessage>,
         arguments: ShardsArguments,
     ) -> Result<ShardsState, ActorError> {
-        let ShardsArguments { site, registry, writing } = arguments;
-        let roster = Roster::read(&mut registry.lock())?;
+        let ShardsArguments { context, registry, write_lock } = arguments;
+        let local_replicas = LocalReplicas::read(&mut registry.lock())?;
         drop(myself.cast_every(limits::TICK * limits::TICKS_AT_ONCE, || ShardsMessage::Tick));
-        let (watcher, mut cluster) = (myself.clone(), site.board.cluster().subscribe());
+        let (watcher, mut cluster) = (myself.clone(), context.state.cluster().subscribe());
         tokio::spawn(async move {
             // Ends when this incarnation stops or the shared node state is dropped.
             while watcher.cast(ShardsMessage::ClusterChanged).is_ok() && cluster.changed().await.is_ok() {}
         });
         // Resume the deletions that an earlier incarnation did not finish.
-        let seats = roster.gone().map(|(shard, replica)| (shard, Seat::new(replica, Phase::Stopping))).collect();
+        let replicas = local_replicas.removed().map(|(shard, replica)| (shard, RunningReplica::new(replica, RunPhase::Stopping))).collect();
         let (children, myself) = (Children::new(myself), myself.clone());
-        Ok(ShardsState { myself, site, registry, writing, children, roster, saving: false, seats, ticks: 0 })
+        Ok(ShardsState { myself, context, registry, write_lock, children, local_replicas, saving: false, replicas, ticks: 0 })
     }
 
     async fn handle(
         &self,
-        _: &Own<ShardsMessage>,
+        _: &SelfRef<ShardsMessage>,
         message: ShardsMessage,
         state: &mut ShardsState,
     ) -> Result<(), ActorError> {
         match message {
             ShardsMessage::ClusterChanged => {
-                state.tell_replicas();
-                state.look()
+                state.notify_replicas();
+                state.reconcile()
             }
             ShardsMessage::Tick => state.tick(),
             ShardsMessage::Saved(outcome) => {
                 state.saved(outcome);
-                state.look()
+                state.reconcile()
             }
-            ShardsMessage::SaveAgain => {
+            ShardsMessage::RetrySave => {
                 state.saving = false;
-                state.look()
+                state.reconcile()
             }
-            ShardsMessage::Cleared(shard, outcome) => {
-                state.cleared(shard, outcome);
-                state.look()
+            ShardsMessage::FilesDeleted(shard, outcome) => {
+                state.files_deleted(shard, outcome);
+                state.reconcile()
             }
         }
     }
@@ -171,9 +171,9 @@ impl Actor for Shards {
 
 impl ShardsState {
     /// Notifies the replicas that their peers may have moved.
-    fn tell_replicas(&self) {
-        for shard in self.seats.keys().copied().chain([ShardId::METADATA]) {
-            if let Some(replica) = self.site.board.shards().replica(shard) {
+    fn notify_replicas(&self) {
+        for shard in self.replicas.keys().copied().chain([ShardId::METADATA]) {
+            if let Some(replica) = self.context.state.shards().replica(shard) {
                 // A replica that is not running reads the cluster state when it starts.
                 let _ = replica.cast(ReplicaMessage::ClusterChanged);
             }
@@ -181,60 +181,60 @@ impl ShardsState {
     }
 
     /// Takes the next step towards running exactly the assigned replicas.
-    fn look(&mut self) -> Result<(), ActorError> {
-        let cluster = self.site.board.cluster().borrow().clone();
-        let duties = duties(&cluster, &self.site);
+    fn reconcile(&mut self) -> Result<(), ActorError> {
+        let cluster = self.context.state.cluster().borrow().clone();
+        let assigned_replicas = assigned_replicas(&cluster, &self.context);
         if !self.saving {
-            let next = self.next_roster(&cluster, &duties)?;
-            if next != self.roster {
+            let next = self.next_local_replicas(&cluster, &assigned_replicas)?;
+            if next != self.local_replicas {
                 self.save(next);
             }
         }
         // Computed only if a replica starts, which is much rarer than a cluster change.
         let preferred = LazyCell::new(|| cluster.shards().preferred_leaders(&cluster.draining()));
-        for (shard, replica) in self.roster.living().collect::<Vec<_>>() {
-            if self.seats.contains_key(&shard) || duties.get(&shard) != Some(&replica) {
+        for (shard, replica) in self.local_replicas.live().collect::<Vec<_>>() {
+            if self.replicas.contains_key(&shard) || assigned_replicas.get(&shard) != Some(&replica) {
                 continue;
             }
-            let Standing::Begun(began) = self.roster.standing(shard, replica)? else { continue };
-            let leads_first = preferred.get(&shard) == Some(&self.site.env.node) && !began.is_empty();
-            let group = Group { shard, id: replica, began, homes: BTreeMap::new(), leads_first };
-            self.children.add(shard_spec(&self.site, group));
-            self.seats.insert(shard, Seat::new(replica, Phase::Running));
+            let LocalReplicaState::Started(initial_members) = self.local_replicas.state(shard, replica)? else { continue };
+            let leads_first = preferred.get(&shard) == Some(&self.context.env.node) && !initial_members.is_empty();
+            let group = GroupConfig { shard, id: replica, initial_members, locations: BTreeMap::new(), leads_first };
+            self.children.add(shard_spec(&self.context, group));
+            self.replicas.insert(shard, RunningReplica::new(replica, RunPhase::Running));
         }
-        self.clear()
+        self.delete_removed()
     }
 
     /// Returns the replica list with new replicas added and removed ones marked. A replica counts as removed only if the cluster has
     /// allocated its id and no longer assigns it here. A higher id means that this node's cluster state is behind.
-    fn next_roster(&self, cluster: &Cluster, duties: &BTreeMap<ShardId, ReplicaId>) -> Result<Roster, ActorError> {
-        let mut next = self.roster.clone();
+    fn next_local_replicas(&self, cluster: &ClusterState, assigned_replicas: &BTreeMap<ShardId, ReplicaId>) -> Result<LocalReplicas, ActorError> {
+        let mut next = self.local_replicas.clone();
         let highest = cluster.replica_ids().highest();
-        for (shard, replica) in self.roster.living() {
-            if replica <= highest && duties.get(&shard) != Some(&replica) {
-                next.bury(shard, replica);
+        for (shard, replica) in self.local_replicas.live() {
+            if replica <= highest && assigned_replicas.get(&shard) != Some(&replica) {
+                next.mark_removed(shard, replica);
             }
         }
-        for (&shard, &replica) in duties {
+        for (&shard, &replica) in assigned_replicas {
             // The shard's previous replica must be deleted before a new one starts.
-            let free = self.roster.living().all(|(held, _)| held != shard) && !self.seats.contains_key(&shard);
-            if free && next.standing(shard, replica)? == Standing::New {
+            let free = self.local_replicas.live().all(|(held, _)| held != shard) && !self.replicas.contains_key(&shard);
+            if free && next.state(shard, replica)? == LocalReplicaState::New {
                 // A replica that joins later learns the membership from the Raft log.
-                let founders = cluster.founders(shard).filter(|founders| founders.contains(&replica));
-                let began =
-                    founders.map_or_else(Members::default, |founders| Members::of(founders.iter().copied(), []));
-                next.begin(shard, replica, &began);
+                let founders = cluster.initial_voters(shard).filter(|founders| founders.contains(&replica));
+                let initial_members =
+                    founders.map_or_else(Members::default, |founders| Members::new(founders.iter().copied(), []));
+                next.add(shard, replica, &initial_members);
             }
         }
         Ok(next)
     }
 
-    fn save(&mut self, next: Roster) {
+    fn save(&mut self, next: LocalReplicas) {
         self.saving = true;
         let registry = self.registry.clone();
-        let panicked = ShardsMessage::Saved(Err((Class::Fatal, "the write panicked".to_owned())));
+        let panicked = ShardsMessage::Saved(Err((ErrorClass::Fatal, "the write panicked".to_owned())));
         // No write runs after this incarnation stops, because the next one has already read the registry.
-        self.writing.run_for(&self.site.env, &self.myself, panicked, move || {
+        self.write_lock.run_for(&self.context.env, &self.myself, panicked, move || {
             let written = next.write(&mut registry.lock()).map(|()| next);
             ShardsMessage::Saved(written.map_err(|error| (error.class(), error.to_string())))
         });
@@ -242,50 +242,50 @@ impl ShardsState {
 
     /// Handles the result of writing the replica list. A full disk is retried, which is safe because nothing acts on an unwritten list. Any
     /// other failure halts the node, because the stored list is then unknown.
-    fn saved(&mut self, outcome: Result<Roster, (Class, String)>) {
+    fn saved(&mut self, outcome: Result<LocalReplicas, (ErrorClass, String)>) {
         let next = match outcome {
             Ok(next) => next,
-            Err((Class::Fatal | Class::Refuse, error)) => {
-                self.site.env.halt.halt(End::Log, &format!("cannot write the list of local replicas: {error}"));
+            Err((ErrorClass::Fatal | ErrorClass::Refuse, error)) => {
+                self.context.env.halt.halt(ExitReason::Wal, &format!("cannot write the list of local replicas: {error}"));
                 return;
             }
-            Err((Class::Retry, error)) => {
+            Err((ErrorClass::Retry, error)) => {
                 tracing::warn!(%error, "cannot write the list of local replicas; will retry");
-                drop(self.myself.cast_after(limits::ROSTER_RETRY, ShardsMessage::SaveAgain));
+                drop(self.myself.cast_after(limits::LOCAL_REPLICAS_RETRY, ShardsMessage::RetrySave));
                 return;
             }
         };
-        for (shard, replica) in next.gone() {
+        for (shard, replica) in next.removed() {
             // A removed replica may have files even if it never ran in this incarnation.
-            self.seats.entry(shard).or_insert_with(|| Seat::new(replica, Phase::Stopping));
+            self.replicas.entry(shard).or_insert_with(|| RunningReplica::new(replica, RunPhase::Stopping));
         }
-        (self.roster, self.saving) = (next, false);
+        (self.local_replicas, self.saving) = (next, false);
     }
 
     /// Stops removed replicas, and deletes their data once they have stopped.
-    fn clear(&mut self) -> Result<(), ActorError> {
-        for (&shard, seat) in &mut self.seats {
+    fn delete_removed(&mut self) -> Result<(), ActorError> {
+        for (&shard, running) in &mut self.replicas {
             let name = shard.to_string();
-            if seat.phase == Phase::Running && self.roster.standing(shard, seat.replica)? == Standing::Gone {
-                seat.phase = Phase::Stopping;
-                tracing::info!(name: "replica_removed", %shard, replica = seat.replica.0, "replica removed from this node");
+            if running.phase == RunPhase::Running && self.local_replicas.state(shard, running.replica)? == LocalReplicaState::Removed {
+                running.phase = RunPhase::Stopping;
+                tracing::info!(name: "replica_removed", %shard, replica = running.replica.0, "replica removed from this node");
                 self.children.remove(&name, "its replica was removed from this node");
             }
-            let due = Instant::now() >= seat.not_before;
-            if seat.phase == Phase::Stopping && due && self.children.names().all(|child| **child != *name) {
-                seat.phase = Phase::Clearing;
-                let replica = seat.replica;
+            let due = Instant::now() >= running.not_before;
+            if running.phase == RunPhase::Stopping && due && self.children.names().all(|child| **child != *name) {
+                running.phase = RunPhase::Deleting;
+                let replica = running.replica;
                 // From here on, this node learns the shard's leader from its peers.
-                self.site.board.shards().set_status(SeatStanding::unknown(shard));
-                self.site.transfers.left(shard);
-                if !std::mem::replace(&mut seat.forgotten, true) {
+                self.context.state.shards().set_status(SeatStanding::unknown(shard));
+                self.context.transfers.replica_removed(shard);
+                if !std::mem::replace(&mut running.raft_log_deleted, true) {
                     // The WAL writer runs as long as the node does.
-                    let _ = self.site.log.cast(LogWriterMessage::Forget { shard, replica });
+                    let _ = self.context.log_writer.cast(WalWriterMessage::Forget { shard, replica });
                 }
-                let disk = Arc::clone(&self.site.env.disk);
-                let panicked = ShardsMessage::Cleared(shard, Err("deleting the files panicked".to_owned()));
-                self.site.folders.of(shard).run_for(&self.site.env, &self.myself, panicked, move || {
-                    ShardsMessage::Cleared(shard, copy::clear(&*disk, shard).map_err(|error| error.to_string()))
+                let disk = Arc::clone(&self.context.env.disk);
+                let panicked = ShardsMessage::FilesDeleted(shard, Err("deleting the files panicked".to_owned()));
+                self.context.group_dirs.of(shard).run_for(&self.context.env, &self.myself, panicked, move || {
+                    ShardsMessage::FilesDeleted(shard, snapshot_transfer::clear(&*disk, shard).map_err(|error| error.to_string()))
                 });
             }
         }
@@ -293,156 +293,156 @@ impl ShardsState {
     }
 
     /// Schedules a retry if files could not be deleted or are still leased.
-    fn cleared(&mut self, shard: ShardId, outcome: Result<bool, String>) {
-        let Some(seat) = self.seats.get_mut(&shard).filter(|seat| seat.phase == Phase::Clearing) else { return };
+    fn files_deleted(&mut self, shard: ShardId, outcome: Result<bool, String>) {
+        let Some(running) = self.replicas.get_mut(&shard).filter(|running| running.phase == RunPhase::Deleting) else { return };
         if outcome == Ok(true) {
-            self.seats.remove(&shard);
+            self.replicas.remove(&shard);
             return;
         }
         if let Err(error) = outcome {
             tracing::warn!(%shard, %error, "cannot delete the files of a removed replica; will retry");
         }
-        (seat.phase, seat.not_before) = (Phase::Stopping, Instant::now() + limits::CLEAR_RETRY);
+        (running.phase, running.not_before) = (RunPhase::Stopping, Instant::now() + limits::CLEAR_RETRY);
     }
 
     fn tick(&mut self) -> Result<(), ActorError> {
         self.ticks += 1;
-        let board = &self.site.board;
-        for shard in (0..board.shards().count()).map(ShardId).chain([ShardId::METADATA]) {
-            if let Some(replica) = board.shards().replica(shard) {
+        let node_state = &self.context.state;
+        for shard in (0..node_state.shards().count()).map(ShardId).chain([ShardId::METADATA]) {
+            if let Some(replica) = node_state.shards().replica(shard) {
                 let _ = replica.cast(ReplicaMessage::Tick);
             }
         }
-        if self.ticks.is_multiple_of(LOOK_EVERY_TICKS) {
+        if self.ticks.is_multiple_of(CHECK_INTERVAL_TICKS) {
             self.relieve_memory();
-            self.clear()?;
+            self.delete_removed()?;
         }
         Ok(())
     }
 
     /// Requests seals of the largest heads that this node leads, if it or a peer exceeds its head memory limit.
     fn relieve_memory(&self) {
-        let (board, budget) = (&self.site.board, budget(&self.site));
-        if !budget.pressure(board.shards().heads(&budget)).asks && !board.peers().any_requests_seal() {
+        let (node_state, head_limits) = (&self.context.state, head_limits(&self.context));
+        if !head_limits.pressure(node_state.shards().heads(&head_limits)).asks && !node_state.peers().any_requests_seal() {
             return;
         }
-        let cluster = board.cluster().borrow().clone();
-        let held = board.shards().statuses().into_iter().filter(|standing| standing.replica.is_some());
-        let head = |standing: SeatStanding| Head {
-            shard: standing.shard,
-            led: standing.leader == Some(self.site.env.node),
-            unsealed: budget.weigh(standing.unsealed()),
-            sealing: budget.weigh(standing.head()) - budget.weigh(standing.unsealed()),
-            asked: board.peers().max_pressure(cluster.homes(standing.shard).into_values()).asks,
+        let cluster = node_state.cluster().borrow().clone();
+        let held = node_state.shards().statuses().into_iter().filter(|status| status.replica.is_some());
+        let head = |status: SeatStanding| HeadUsage {
+            shard: status.shard,
+            led: status.leader == Some(self.context.env.node),
+            unsealed: head_limits.weighted_size(status.unsealed()),
+            sealing: head_limits.weighted_size(status.head()) - head_limits.weighted_size(status.unsealed()),
+            seal_requested: node_state.peers().max_pressure(cluster.replica_locations(status.shard).into_values()).asks,
         };
-        let heads: Vec<Head> = held.map(head).collect();
-        for shard in budget.cut(&heads) {
-            if let Some(replica) = board.shards().replica(shard) {
-                let _ = replica.cast(ReplicaMessage::Seal { let_go: false });
+        let heads: Vec<HeadUsage> = held.map(head).collect();
+        for shard in head_limits.shards_to_seal(&heads) {
+            if let Some(replica) = node_state.shards().replica(shard) {
+                let _ = replica.cast(ReplicaMessage::Seal { force_trim: false });
             }
         }
     }
 }
 
 /// Returns this node's head memory limits.
-pub fn budget(site: &Site) -> Budget {
-    let limits = &site.config.node.limits;
-    Budget::new(limits.head_bytes_max.0, limits.sealing_bytes_max.0, &site.memory.plan)
+pub fn head_limits(context: &NodeContext) -> HeadLimits {
+    let limits = &context.config.node.limits;
+    HeadLimits::new(limits.head_bytes_max.0, limits.sealing_bytes_max.0, &context.memory.plan)
 }
 
 /// Returns the shard replicas that the cluster assigns to this node.
-fn duties(cluster: &Cluster, site: &Site) -> BTreeMap<ShardId, ReplicaId> {
-    let duties = cluster.holds(site.env.node, site.store).into_iter();
-    duties.filter(|(shard, _)| *shard != ShardId::METADATA).map(|(shard, duty)| (shard, duty.replica())).collect()
+fn assigned_replicas(cluster: &ClusterState, context: &NodeContext) -> BTreeMap<ShardId, ReplicaId> {
+    let assigned_replicas = cluster.assignments(context.env.node, context.data_dir_id).into_iter();
+    assigned_replicas.filter(|(shard, _)| *shard != ShardId::METADATA).map(|(shard, duty)| (shard, duty.replica())).collect()
 }
 
 /// Returns the spec of `shard-N`, which supervises one shard's actors. They restart one-for-one, so a replica crash does not restart its
 /// sealer.
-fn shard_spec(site: &Site, group: Group) -> ChildSpec {
+fn shard_spec(context: &NodeContext, group: GroupConfig) -> ChildSpec {
     let shard = group.shard;
-    let address = site.tree.seat::<SupervisorMessage>(&shard.to_string(), Some("shards"));
-    let (site, folder) = (site.clone(), site.folders.of(shard));
-    ChildSpec::new(&address, site.env.knobs.isolated, move || {
-        let folder = &folder;
+    let address = context.tree.register::<SupervisorMessage>(&shard.to_string(), Some("shards"));
+    let (context, dir) = (context.clone(), context.group_dirs.of(shard));
+    ChildSpec::new(&address, context.env.knobs.isolated, move || {
+        let dir = &dir;
         let specs = vec![
-            replica_spec(&site, group.clone(), folder),
-            sealer_spec(&site, shard, folder),
-            snapshotter_spec(&site, shard, folder),
-            fetcher_spec(&site, shard, folder),
-            scrubber_spec(&site, shard, folder),
+            replica_spec(&context, group.clone(), dir),
+            sealer_spec(&context, shard, dir),
+            snapshotter_spec(&context, shard, dir),
+            fetcher_spec(&context, shard, dir),
+            scrubber_spec(&context, shard, dir),
         ];
         (SupervisorActor, specs)
     })
 }
 
-fn sealer_spec(site: &Site, shard: ShardId, folder: &Folder) -> ChildSpec {
-    let address = site.tree.seat(&format!("{shard}/sealer"), Some(&shard.to_string()));
-    let (site, folder) = (site.clone(), folder.clone());
-    ChildSpec::new(&address, site.env.knobs.isolated, move || {
-        let replica = site.board.shards().replica(shard).expect("every assigned shard has a replica address");
+fn sealer_spec(context: &NodeContext, shard: ShardId, dir: &GroupDir) -> ChildSpec {
+    let address = context.tree.register(&format!("{shard}/sealer"), Some(&shard.to_string()));
+    let (context, dir) = (context.clone(), dir.clone());
+    ChildSpec::new(&address, context.env.knobs.isolated, move || {
+        let replica = context.state.shards().replica(shard).expect("every assigned shard has a replica address");
         (
             Sealer,
             SealerArguments {
                 shard,
                 replica,
-                scrubber: scrubber_seat(&site, shard),
-                folder: folder.clone(),
-                site: site.clone(),
+                scrubber: scrubber_address(&context, shard),
+                dir: dir.clone(),
+                context: context.clone(),
             },
         )
     })
 }
 
 /// Returns the child spec of a group's snapshotter.
-pub fn snapshotter_spec(site: &Site, shard: ShardId, folder: &Folder) -> ChildSpec {
-    let address = site.tree.seat(&format!("{shard}/snapshotter"), Some(&shard.to_string()));
-    let (site, folder) = (site.clone(), folder.clone());
-    ChildSpec::new(&address, site.env.knobs.isolated, move || {
-        let replica = site.board.shards().replica(shard).expect("every assigned shard has a replica address");
-        (Snapshotter, SnapshotterArguments { replica, folder: folder.clone(), env: site.env.clone() })
+pub fn snapshotter_spec(context: &NodeContext, shard: ShardId, dir: &GroupDir) -> ChildSpec {
+    let address = context.tree.register(&format!("{shard}/snapshotter"), Some(&shard.to_string()));
+    let (context, dir) = (context.clone(), dir.clone());
+    ChildSpec::new(&address, context.env.knobs.isolated, move || {
+        let replica = context.state.shards().replica(shard).expect("every assigned shard has a replica address");
+        (Snapshotter, SnapshotterArguments { replica, dir: dir.clone(), env: context.env.clone() })
     })
 }
 
 /// The configuration that a replica on this node starts with.
 #[derive(Clone, Debug)]
-pub struct Group {
+pub struct GroupConfig {
     pub shard: ShardId,
     /// The id of the local replica.
     pub id: ReplicaId,
     /// The initial members. Empty if the replica joined later and learns them from the Raft log.
-    pub began: Members,
+    pub initial_members: Members,
     /// The node of each replica, used until the cluster state has that information.
-    pub homes: BTreeMap<ReplicaId, NodeId>,
+    pub locations: BTreeMap<ReplicaId, NodeId>,
     /// True if the local replica is the group's preferred first leader.
     pub leads_first: bool,
 }
 
 /// Returns the child spec of a group's replica.
-pub fn replica_spec(site: &Site, group: Group, folder: &Folder) -> ChildSpec {
+pub fn replica_spec(context: &NodeContext, group: GroupConfig, dir: &GroupDir) -> ChildSpec {
     let shard = group.shard;
-    let address = site.board.shards().replica(shard).expect("every assigned shard has a replica address");
-    let (site, folder) = (site.clone(), folder.clone());
-    ChildSpec::new(&address, site.env.knobs.isolated, move || {
+    let address = context.state.shards().replica(shard).expect("every assigned shard has a replica address");
+    let (context, dir) = (context.clone(), dir.clone());
+    ChildSpec::new(&address, context.env.knobs.isolated, move || {
         let parent = shard.to_string();
-        let sealer = (shard != ShardId::METADATA).then(|| site.tree.seat(&format!("{shard}/sealer"), Some(&parent)));
-        let retention = site.config.cluster.retention.policy(site.board.shards().count());
+        let sealer = (shard != ShardId::METADATA).then(|| context.tree.register(&format!("{shard}/sealer"), Some(&parent)));
+        let retention = context.config.cluster.retention.policy(context.state.shards().count());
         let arguments = ReplicaArguments {
             group: group.clone(),
-            budget: budget(&site),
-            folder: folder.clone(),
-            head_age_max: site.config.node.limits.head_age_max.0,
-            merging: merging::Policy::new(site.env.knobs.merging, retention.age, retention.shard_bytes),
+            head_limits: head_limits(&context),
+            dir: dir.clone(),
+            head_age_max: context.config.node.limits.head_age_max.0,
+            compaction: compaction::CompactionPolicy::new(context.env.knobs.compaction, retention.age, retention.shard_bytes),
             retention: Arc::new(retention),
-            merges: Arc::clone(&site.merging),
+            compaction_slots: Arc::clone(&context.compaction_permit),
             sealer,
-            snapshotter: site.tree.seat(&format!("{shard}/snapshotter"), Some(&parent)),
-            fetcher: site.tree.seat(&format!("{shard}/fetcher"), Some(&parent)),
-            log: site.log.clone(),
-            links: site.links.clone(),
-            board: site.board.clone(),
-            env: site.env.clone(),
-            metrics: site.metrics.of(),
-            transfers: site.transfers.clone(),
+            snapshotter: context.tree.register(&format!("{shard}/snapshotter"), Some(&parent)),
+            fetcher: context.tree.register(&format!("{shard}/fetcher"), Some(&parent)),
+            wal: context.log_writer.clone(),
+            links: context.links.clone(),
+            node_state: context.state.clone(),
+            env: context.env.clone(),
+            metrics: context.metrics.of(),
+            transfers: context.transfers.clone(),
         };
         (ReplicaActor, arguments)
     })

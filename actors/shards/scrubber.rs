@@ -16,29 +16,29 @@ use millpond::consensus::Role;
 use millpond::entry::SegmentMeta;
 use millpond::id::{Index, NodeId, Offset, ShardId};
 use millpond::limits;
-use millpond::storage::copy;
+use millpond::storage::snapshot_transfer;
 use millpond::storage::disk::Disk;
-use millpond::storage::repair::{self, Assessment, Damage, Files, Mended, Read, RepairError};
+use millpond::storage::repair::{self, SegmentHealth, Damage, ScrubTargets, RepairOutcome, ScrubStep, RepairError};
 use millpond::storage::segment::Segment;
-use millpond::transfer::repair::{Offer, Wanted, diverging, replacements};
-use millpond::transfer::wire::{Manifest, ManifestRequest};
-use millpond_api::moves::CopyKind;
+use millpond::transfer::repair::{Replacement, DamagedFile, diverging, replacements};
+use millpond::transfer::wire::{SnapshotManifest, ManifestRequest};
+use millpond_api::moves::TransferKind;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::board::{Phase, Standing};
+use crate::state::{LocalReplicaPhase, ReplicaReport};
 use crate::links::Method;
 use crate::messages::ReplicaMessage;
-use crate::shards::copies::fetcher::{FetchReply, FetcherMessage, fetcher_seat};
+use crate::shards::copies::fetcher::{FetchReply, FetcherMessage, fetcher_address};
 use crate::shards::metrics::{ScrubMetrics, TransferMetrics};
-use crate::site::Site;
-use crate::site::folder::Folder;
-use crate::supervision::{Actor, ActorError, Address, ChildSpec, Own};
+use crate::context::NodeContext;
+use crate::context::group_dir::GroupDir;
+use crate::supervision::{Actor, ActorError, Address, ChildSpec, SelfRef};
 
 /// A file that may be damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Suspect {
+pub enum SuspectFile {
     Snapshot,
     /// The segment that contains this offset.
     Segment(Offset),
@@ -51,26 +51,26 @@ pub enum ScrubberMessage {
     /// A round ended, with the number of bytes read.
     RoundEnded(Result<u64, String>),
     /// Checks a file and repairs it if it is damaged.
-    Look(Suspect),
+    Check(SuspectFile),
     /// A check found damage, and the repair is starting.
     Damaged(Damage),
     /// A check, including any repair, ended.
-    Looked(Suspect, Result<Finding, String>),
+    CheckEnded(SuspectFile, Result<CheckResult, String>),
     /// Another node's replica has different records at these offsets.
     Diverges(NodeId, (Offset, Offset)),
 }
 
 /// The result of checking one file.
 #[derive(Debug)]
-pub enum Finding {
+pub enum CheckResult {
     /// There is nothing to repair.
-    Fine,
+    NothingToRepair,
     /// The segment is intact. The replica should switch to it, in case it has an older file open.
-    Whole(Segment),
+    Intact(Segment),
     /// The named file was repaired. If it was a segment, the list has the segments that now hold its records.
     Repaired(String, Vec<Segment>),
     /// No intact snapshot could be fetched, so the local leader was asked to write a new one.
-    Renewed,
+    NewSnapshotRequested,
 }
 
 #[derive(Debug)]
@@ -79,18 +79,18 @@ pub struct Scrubber;
 #[derive(Clone, Debug)]
 pub struct ScrubberArguments {
     pub shard: ShardId,
-    pub folder: Folder,
-    pub site: Site,
+    pub dir: GroupDir,
+    pub context: NodeContext,
 }
 
 #[derive(Debug)]
 pub struct ScrubberState {
-    worker: Worker,
-    round: Option<Task>,
-    look: Option<Task>,
-    waiting: BTreeSet<Suspect>,
+    worker: ScrubWorker,
+    round: Option<AbortOnDrop>,
+    check: Option<AbortOnDrop>,
+    waiting: BTreeSet<SuspectFile>,
     /// The time of the last check of each file, to suppress repeated reports from queries.
-    looked: BTreeMap<Suspect, Instant>,
+    checked: BTreeMap<SuspectFile, Instant>,
     /// Damaged files that are not yet repaired.
     damaged: BTreeSet<String>,
     /// The divergences that this incarnation has already reported.
@@ -99,23 +99,23 @@ pub struct ScrubberState {
 
 /// A background task that is aborted on drop.
 #[derive(Debug)]
-struct Task(JoinHandle<()>);
+struct AbortOnDrop(JoinHandle<()>);
 
-impl Drop for Task {
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
 /// Returns the child spec of a group's scrubber.
-pub fn scrubber_spec(site: &Site, shard: ShardId, folder: &Folder) -> ChildSpec {
-    let arguments = ScrubberArguments { shard, folder: folder.clone(), site: site.clone() };
-    ChildSpec::new(&scrubber_seat(site, shard), site.env.knobs.isolated, move || (Scrubber, arguments.clone()))
+pub fn scrubber_spec(context: &NodeContext, shard: ShardId, dir: &GroupDir) -> ChildSpec {
+    let arguments = ScrubberArguments { shard, dir: dir.clone(), context: context.clone() };
+    ChildSpec::new(&scrubber_address(context, shard), context.env.knobs.isolated, move || (Scrubber, arguments.clone()))
 }
 
 /// Returns the address of a group's scrubber.
-pub fn scrubber_seat(site: &Site, shard: ShardId) -> Address<ScrubberMessage> {
-    site.tree.seat(&format!("{shard}/scrubber"), Some(&shard.to_string()))
+pub fn scrubber_address(context: &NodeContext, shard: ShardId) -> Address<ScrubberMessage> {
+    context.tree.register(&format!("{shard}/scrubber"), Some(&shard.to_string()))
 }
 
 impl Actor for Scrubber {
@@ -125,16 +125,16 @@ impl Actor for Scrubber {
 
     async fn pre_start(
         &self,
-        myself: &Own<ScrubberMessage>,
+        myself: &SelfRef<ScrubberMessage>,
         arguments: ScrubberArguments,
     ) -> Result<ScrubberState, ActorError> {
         drop(myself.cast_after(limits::SCRUB_FIRST_AFTER, ScrubberMessage::Round));
         Ok(ScrubberState {
-            worker: Worker { myself: myself.clone(), arguments },
+            worker: ScrubWorker { myself: myself.clone(), arguments },
             round: None,
-            look: None,
+            check: None,
             waiting: BTreeSet::new(),
-            looked: BTreeMap::new(),
+            checked: BTreeMap::new(),
             damaged: BTreeSet::new(),
             diverging: BTreeSet::new(),
         })
@@ -142,14 +142,14 @@ impl Actor for Scrubber {
 
     async fn handle(
         &self,
-        myself: &Own<ScrubberMessage>,
+        myself: &SelfRef<ScrubberMessage>,
         message: ScrubberMessage,
         state: &mut ScrubberState,
     ) -> Result<(), ActorError> {
         match message {
             ScrubberMessage::Round => {
-                let (worker, clear) = (state.worker.clone(), state.look.is_none());
-                state.round = Some(Task(tokio::spawn(async move {
+                let (worker, clear) = (state.worker.clone(), state.check.is_none());
+                state.round = Some(AbortOnDrop(tokio::spawn(async move {
                     let outcome = worker.round(clear).await;
                     // The result is not needed if this incarnation has stopped.
                     let _ = worker.myself.cast(ScrubberMessage::RoundEnded(outcome));
@@ -165,9 +165,9 @@ impl Actor for Scrubber {
                 }
                 drop(myself.cast_after(limits::SCRUB_PAUSE, ScrubberMessage::Round));
             }
-            ScrubberMessage::Look(suspect) => state.suspect(suspect),
+            ScrubberMessage::Check(suspect) => state.suspect(suspect),
             ScrubberMessage::Damaged(damage) => state.damaged(damage),
-            ScrubberMessage::Looked(suspect, outcome) => state.looked(suspect, outcome),
+            ScrubberMessage::CheckEnded(suspect, outcome) => state.checked(suspect, outcome),
             ScrubberMessage::Diverges(node, offsets) => state.diverges(node, offsets),
         }
         Ok(())
@@ -179,26 +179,26 @@ impl ScrubberState {
         self.worker.arguments.shard
     }
 
-    fn suspect(&mut self, suspect: Suspect) {
-        self.looked.retain(|_, at| at.elapsed() < limits::SUSPECT_AGAIN_AFTER);
-        if self.looked.contains_key(&suspect) || self.waiting.len() >= limits::SUSPECTS_MAX {
+    fn suspect(&mut self, suspect: SuspectFile) {
+        self.checked.retain(|_, at| at.elapsed() < limits::SUSPECT_AGAIN_AFTER);
+        if self.checked.contains_key(&suspect) || self.waiting.len() >= limits::SUSPECTS_MAX {
             return;
         }
         self.waiting.insert(suspect);
-        self.carry_on();
+        self.start_next_check();
     }
 
     /// Starts checking the next waiting file, unless a check is running.
-    fn carry_on(&mut self) {
-        if self.look.is_some() {
+    fn start_next_check(&mut self) {
+        if self.check.is_some() {
             return;
         }
         let Some(suspect) = self.waiting.pop_first() else { return };
         let worker = self.worker.clone();
-        self.look = Some(Task(tokio::spawn(async move {
-            let outcome = worker.look(suspect).await;
+        self.check = Some(AbortOnDrop(tokio::spawn(async move {
+            let outcome = worker.check(suspect).await;
             // The result is not needed if this incarnation has stopped.
-            let _ = worker.myself.cast(ScrubberMessage::Looked(suspect, outcome));
+            let _ = worker.myself.cast(ScrubberMessage::CheckEnded(suspect, outcome));
         })));
     }
 
@@ -207,33 +207,33 @@ impl ScrubberState {
         self.worker.myself.detail("repair", format_args!("{file} is damaged"));
         // A file whose repair fails is checked repeatedly. Report it only once.
         if self.damaged.len() < limits::SUSPECTS_MAX && !self.damaged.contains(&file) {
-            self.worker.arguments.site.metrics.of::<ScrubMetrics>().damaged();
+            self.worker.arguments.context.metrics.of::<ScrubMetrics>().damaged();
             tracing::warn!(%shard, file = %file, offset = at, error = %why, "a file is damaged");
             self.damaged.insert(file);
         }
     }
 
-    fn looked(&mut self, suspect: Suspect, outcome: Result<Finding, String>) {
-        self.look = None;
-        if self.looked.len() < limits::SUSPECTS_MAX {
-            self.looked.insert(suspect, Instant::now());
+    fn checked(&mut self, suspect: SuspectFile, outcome: Result<CheckResult, String>) {
+        self.check = None;
+        if self.checked.len() < limits::SUSPECTS_MAX {
+            self.checked.insert(suspect, Instant::now());
         }
-        let (shard, metrics) = (self.shard(), self.worker.arguments.site.metrics.of::<ScrubMetrics>());
+        let (shard, metrics) = (self.shard(), self.worker.arguments.context.metrics.of::<ScrubMetrics>());
         match outcome {
-            Ok(Finding::Fine) => {}
-            Ok(Finding::Whole(segment)) => self.worker.serve_from(vec![segment]),
-            Ok(Finding::Renewed) => {
+            Ok(CheckResult::NothingToRepair) => {}
+            Ok(CheckResult::Intact(segment)) => self.worker.serve_from(vec![segment]),
+            Ok(CheckResult::NewSnapshotRequested) => {
                 metrics.repair_ended("renewed");
                 tracing::info!(%shard, "requested a new snapshot to replace a corrupt one");
-                drop(self.worker.myself.cast_after(limits::REPAIR_RETRY, ScrubberMessage::Look(suspect)));
+                drop(self.worker.myself.cast_after(limits::REPAIR_RETRY, ScrubberMessage::Check(suspect)));
             }
-            Ok(Finding::Repaired(file, segments)) => {
+            Ok(CheckResult::Repaired(file, segments)) => {
                 metrics.repair_ended("repaired");
                 self.worker.myself.detail("repair", format_args!("{file} is repaired"));
                 tracing::info!(%shard, file = %file, "a damaged file was repaired");
                 self.damaged.remove(&file);
                 if segments.is_empty() {
-                    self.worker.tell(ReplicaMessage::SnapshotRepaired);
+                    self.worker.notify_replica(ReplicaMessage::SnapshotRepaired);
                 } else {
                     self.worker.serve_from(segments);
                 }
@@ -242,16 +242,16 @@ impl ScrubberState {
                 metrics.repair_ended("failed");
                 self.worker.myself.detail("repair", format_args!("failed: {why}"));
                 tracing::error!(%shard, reason = %why, "cannot repair a damaged file; will retry");
-                drop(self.worker.myself.cast_after(limits::REPAIR_RETRY, ScrubberMessage::Look(suspect)));
+                drop(self.worker.myself.cast_after(limits::REPAIR_RETRY, ScrubberMessage::Check(suspect)));
             }
         }
-        self.carry_on();
+        self.start_next_check();
     }
 
     fn diverges(&mut self, node: NodeId, (from, to): (Offset, Offset)) {
         if self.diverging.insert((node, from)) {
             let worker = &self.worker;
-            worker.arguments.site.metrics.of::<ScrubMetrics>().diverged();
+            worker.arguments.context.metrics.of::<ScrubMetrics>().diverged();
             worker.myself.detail("diverges", format_args!("offsets {from} to {to} from node {node}"));
             let shard = worker.arguments.shard;
             tracing::error!(%shard, node = node.0, from = from.0, to = to.0, "replicas have different records at the same offsets");
@@ -261,54 +261,54 @@ impl ScrubberState {
 
 /// Does the file and network work for one incarnation of the scrubber.
 #[derive(Clone, Debug)]
-struct Worker {
-    myself: Own<ScrubberMessage>,
+struct ScrubWorker {
+    myself: SelfRef<ScrubberMessage>,
     arguments: ScrubberArguments,
 }
 
-impl Worker {
+impl ScrubWorker {
     /// Runs `work` while holding the group's directory lock.
-    async fn turn<T: Send + 'static>(
+    async fn with_dir_lock<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn Disk, ShardId) -> Result<T, RepairError> + Send + 'static,
     ) -> Result<T, String> {
-        let ScrubberArguments { shard, folder, site } = &self.arguments;
-        let (disk, shard) = (Arc::clone(&site.env.disk), *shard);
-        let outcome = folder.turn(&site.env, &self.myself, move || work(&*disk, shard)).await;
+        let ScrubberArguments { shard, dir, context } = &self.arguments;
+        let (disk, shard) = (Arc::clone(&context.env.disk), *shard);
+        let outcome = dir.run_and_wait(&context.env, &self.myself, move || work(&*disk, shard)).await;
         outcome.ok_or_else(|| "a file operation panicked".to_owned())?.map_err(|error| error.to_string())
     }
 
     /// Queues a damaged file for repair.
-    fn found(&self, suspect: Suspect) {
+    fn report_suspect(&self, suspect: SuspectFile) {
         // If this incarnation has stopped, the next one finds the damage again.
-        let _ = self.myself.cast(ScrubberMessage::Look(suspect));
+        let _ = self.myself.cast(ScrubberMessage::Check(suspect));
     }
 
     /// Checks every file once and returns the number of bytes read. If `clear` is set, no repair is running, and unfinished downloads are
     /// deleted first.
     async fn round(&self, clear: bool) -> Result<u64, String> {
-        let look = move |disk: &dyn Disk, shard: ShardId| {
+        let check = move |disk: &dyn Disk, shard: ShardId| {
             if clear {
-                repair::discard(disk, shard)?;
+                repair::remove_replacements(disk, shard)?;
             }
-            Ok(repair::files(disk, shard)?)
+            Ok(repair::scrub_targets(disk, shard)?)
         };
-        let files = self.turn(look).await?;
-        let metrics = self.arguments.site.metrics.of::<ScrubMetrics>();
+        let files = self.with_dir_lock(check).await?;
+        let metrics = self.arguments.context.metrics.of::<ScrubMetrics>();
         metrics.scrubbed(files.bytes);
         if files.damaged.is_some() {
-            self.found(Suspect::Snapshot);
+            self.report_suspect(SuspectFile::Snapshot);
         }
         // Find the segments that do not open first, because none of their records can be read.
         for meta in files.segments.iter().copied() {
-            if let Read::Damaged(_) = self.turn(move |disk, shard| Ok(repair::read(disk, shard, &meta)?)).await? {
-                self.found(Suspect::Segment(meta.from));
+            if let ScrubStep::Damaged(_) = self.with_dir_lock(move |disk, shard| Ok(repair::start_scrub(disk, shard, &meta)?)).await? {
+                self.report_suspect(SuspectFile::Segment(meta.from));
             }
         }
         let (mut bytes, mut failed) = (files.bytes, None);
         for meta in files.segments.iter().copied() {
             self.myself.detail("round", format_args!("reading {}", meta.name()));
-            match self.read_through(meta).await {
+            match self.verify_segment(meta).await {
                 Ok(read) => bytes += read,
                 Err(why) => drop(failed.get_or_insert(why)),
             }
@@ -317,29 +317,29 @@ impl Worker {
         failed.map_or(Ok(bytes), Err)
     }
 
-    async fn read_through(&self, meta: SegmentMeta) -> Result<u64, String> {
-        let transfers = &self.arguments.site.transfers;
-        let mut read = self.turn(move |disk, shard| Ok(repair::read(disk, shard, &meta)?)).await?;
+    async fn verify_segment(&self, meta: SegmentMeta) -> Result<u64, String> {
+        let transfers = &self.arguments.context.transfers;
+        let mut read = self.with_dir_lock(move |disk, shard| Ok(repair::start_scrub(disk, shard, &meta)?)).await?;
         let mut bytes = 0;
         loop {
             let reading = match read {
-                Read::More(reading) => reading,
-                Read::Whole => return Ok(bytes),
-                Read::Damaged(_) => {
-                    self.found(Suspect::Segment(meta.from));
+                ScrubStep::More(reading) => reading,
+                ScrubStep::Intact => return Ok(bytes),
+                ScrubStep::Damaged(_) => {
+                    self.report_suspect(SuspectFile::Segment(meta.from));
                     return Ok(bytes);
                 }
             };
-            let piece = reading.next(limits::SCRUB_PIECE_BYTES) as u64;
+            let piece = reading.next_chunk_len(limits::SCRUB_CHUNK_BYTES) as u64;
             sleep(transfers.reserve_scrub(piece)).await;
-            self.arguments.site.metrics.of::<ScrubMetrics>().scrubbed(piece);
+            self.arguments.context.metrics.of::<ScrubMetrics>().scrubbed(piece);
             bytes += piece;
-            read = self.turn(move |_, _| Ok(reading.step(limits::SCRUB_PIECE_BYTES)?)).await?;
+            read = self.with_dir_lock(move |_, _| Ok(reading.step(limits::SCRUB_CHUNK_BYTES)?)).await?;
         }
     }
 
     /// Compares the local segment digests with those of the other replicas. An unresponsive node is skipped until the next round.
-    async fn compare(&self, files: &Files) {
+    async fn compare(&self, files: &ScrubTargets) {
         for node in self.sources() {
             if let Ok(manifest) = self.manifest(node, false).await {
                 for offsets in diverging(&files.segments, &manifest.segments) {
@@ -352,23 +352,23 @@ impl Worker {
 
     /// Returns the other nodes that have a replica of the group.
     fn sources(&self) -> Vec<NodeId> {
-        let ScrubberArguments { shard, site, .. } = &self.arguments;
-        let homes: BTreeSet<NodeId> = site.board.cluster().borrow().homes(*shard).into_values().collect();
-        homes.into_iter().filter(|node| *node != site.env.node).take(limits::TRANSFER_SOURCES_MAX).collect()
+        let ScrubberArguments { shard, context, .. } = &self.arguments;
+        let homes: BTreeSet<NodeId> = context.state.cluster().borrow().replica_locations(*shard).into_values().collect();
+        homes.into_iter().filter(|node| *node != context.env.node).take(limits::TRANSFER_SOURCES_MAX).collect()
     }
 
-    async fn manifest(&self, node: NodeId, keep: bool) -> Result<Manifest, String> {
+    async fn manifest(&self, node: NodeId, keep: bool) -> Result<SnapshotManifest, String> {
         let body = ManifestRequest { shard: self.arguments.shard, keep }.encode();
-        let links = &self.arguments.site.links;
+        let links = &self.arguments.context.links;
         let answer = links.call(node, Method::Manifest, body, limits::TRANSFER_MANIFEST_DEADLINE).await;
         let bytes: Bytes = answer.map_err(|error| error.to_string())?;
-        Manifest::decode(&bytes).map_err(|error| format!("node {node}: {error}"))
+        SnapshotManifest::decode(&bytes).map_err(|error| format!("node {node}: {error}"))
     }
 
-    async fn look(&self, suspect: Suspect) -> Result<Finding, String> {
+    async fn check(&self, suspect: SuspectFile) -> Result<CheckResult, String> {
         match suspect {
-            Suspect::Snapshot => self.look_at_snapshot().await,
-            Suspect::Segment(offset) => self.look_at_segment(offset).await,
+            SuspectFile::Snapshot => self.check_snapshot().await,
+            SuspectFile::Segment(offset) => self.check_segment(offset).await,
         }
     }
 
@@ -377,38 +377,38 @@ impl Worker {
         let _ = self.myself.cast(ScrubberMessage::Damaged(damage.clone()));
     }
 
-    async fn look_at_segment(&self, offset: Offset) -> Result<Finding, String> {
+    async fn check_segment(&self, offset: Offset) -> Result<CheckResult, String> {
         let assess = move |disk: &dyn Disk, shard: ShardId| {
-            let named = repair::files(disk, shard)?.segments;
+            let named = repair::scrub_targets(disk, shard)?.segments;
             let holds = named.iter().find(|meta| meta.from <= offset && offset <= meta.to);
-            holds.map_or(Ok(Assessment::Unnamed), |meta| repair::assess(disk, shard, (meta.from, meta.to)))
+            holds.map_or(Ok(SegmentHealth::Unreferenced), |meta| repair::check_segment(disk, shard, (meta.from, meta.to)))
         };
-        match self.turn(assess).await? {
-            Assessment::Unnamed => Ok(Finding::Fine),
-            Assessment::Whole(segment) => Ok(Finding::Whole(segment)),
-            Assessment::Other(segment) => {
+        match self.with_dir_lock(assess).await? {
+            SegmentHealth::Unreferenced => Ok(CheckResult::NothingToRepair),
+            SegmentHealth::Intact(segment) => Ok(CheckResult::Intact(segment)),
+            SegmentHealth::Reencoded(segment) => {
                 let meta = *segment.meta();
-                self.turn(move |disk, shard| repair::name_as_it_is(disk, shard, &meta)).await?;
-                Ok(Finding::Repaired(segment.path().to_owned(), vec![segment]))
+                self.with_dir_lock(move |disk, shard| repair::update_snapshot_entry(disk, shard, &meta)).await?;
+                Ok(CheckResult::Repaired(segment.path().to_owned(), vec![segment]))
             }
-            Assessment::Damaged(meta, damage) => {
+            SegmentHealth::Damaged(meta, damage) => {
                 self.damaged(&damage);
-                let segments = self.copy(Wanted::Segment(meta)).await?;
-                Ok(Finding::Repaired(damage.file, segments))
+                let segments = self.fetch_replacement(DamagedFile::Segment(meta)).await?;
+                Ok(CheckResult::Repaired(damage.file, segments))
             }
         }
     }
 
-    async fn look_at_snapshot(&self) -> Result<Finding, String> {
-        let files = self.turn(|disk, shard| Ok(repair::files(disk, shard)?)).await?;
-        let Some((index, damage)) = files.damaged else { return Ok(Finding::Fine) };
+    async fn check_snapshot(&self) -> Result<CheckResult, String> {
+        let files = self.with_dir_lock(|disk, shard| Ok(repair::scrub_targets(disk, shard)?)).await?;
+        let Some((index, damage)) = files.damaged else { return Ok(CheckResult::NothingToRepair) };
         self.damaged(&damage);
-        match self.copy(Wanted::Snapshot(index)).await {
-            Ok(_) => Ok(Finding::Repaired(damage.file, Vec::new())),
-            Err(_) if self.renew(index) => Ok(Finding::Renewed),
+        match self.fetch_replacement(DamagedFile::Snapshot(index)).await {
+            Ok(_) => Ok(CheckResult::Repaired(damage.file, Vec::new())),
+            Err(_) if self.request_new_snapshot(index) => Ok(CheckResult::NewSnapshotRequested),
             Err(_) if self.is_stuck() => {
-                self.copy_newer(index).await?;
-                Ok(Finding::Repaired(damage.file, Vec::new()))
+                self.fetch_newer_snapshot(index).await?;
+                Ok(CheckResult::Repaired(damage.file, Vec::new()))
             }
             Err(why) => Err(why),
         }
@@ -416,39 +416,39 @@ impl Worker {
 
     /// Returns true if the local replica cannot start. A running replica will soon write a new snapshot itself.
     fn is_stuck(&self) -> bool {
-        let ScrubberArguments { shard, site, .. } = &self.arguments;
-        site.board.shards().status(*shard).is_some_and(|standing| standing.phase != Phase::Serving)
+        let ScrubberArguments { shard, context, .. } = &self.arguments;
+        context.state.shards().status(*shard).is_some_and(|status| status.phase != LocalReplicaPhase::Serving)
     }
 
     /// Fetches a newer snapshot and its segments, for the replica to restart from.
-    async fn copy_newer(&self, damaged: Index) -> Result<(), String> {
-        let ScrubberArguments { shard, site, .. } = &self.arguments;
-        let (tell, told) = oneshot::channel();
-        let reply = FetchReply::new(move |outcome| drop(tell.send(outcome)));
+    async fn fetch_newer_snapshot(&self, damaged: Index) -> Result<(), String> {
+        let ScrubberArguments { shard, context, .. } = &self.arguments;
+        let (notify, message) = oneshot::channel();
+        let reply = FetchReply::new(move |outcome| drop(notify.send(outcome)));
         let ask = FetcherMessage::Fetch { at_least: damaged, sources: self.sources(), reply };
         // If the fetcher is not running, the reply is dropped and reports an error.
-        let _ = fetcher_seat(site, *shard).cast(ask);
-        told.await.map_err(|_| "the transfer was interrupted".to_owned())?.map(|_| ())
+        let _ = fetcher_address(context, *shard).cast(ask);
+        message.await.map_err(|_| "the transfer was interrupted".to_owned())?.map(|_| ())
     }
 
     /// If the local replica leads a shard, requests a seal so that all replicas write a new snapshot. Returns true if it did.
-    fn renew(&self, damaged: Index) -> bool {
-        let ScrubberArguments { shard, site, .. } = &self.arguments;
-        let leads = |standing: Standing| standing.role == Role::Leader && standing.applied >= damaged;
-        let leads = *shard != ShardId::METADATA && site.board.shards().status(*shard).is_some_and(leads);
-        let replica = site.board.shards().replica(*shard).filter(|_| leads);
-        replica.is_some_and(|replica| replica.cast(ReplicaMessage::Seal { let_go: false }).is_ok())
+    fn request_new_snapshot(&self, damaged: Index) -> bool {
+        let ScrubberArguments { shard, context, .. } = &self.arguments;
+        let leads = |status: ReplicaReport| status.role == Role::Leader && status.applied >= damaged;
+        let leads = *shard != ShardId::METADATA && context.state.shards().status(*shard).is_some_and(leads);
+        let replica = context.state.shards().replica(*shard).filter(|_| leads);
+        replica.is_some_and(|replica| replica.cast(ReplicaMessage::Seal { force_trim: false }).is_ok())
     }
 
     /// Fetches and installs an intact replacement from any node that has one.
-    async fn copy(&self, wanted: Wanted) -> Result<Vec<Segment>, String> {
+    async fn fetch_replacement(&self, wanted: DamagedFile) -> Result<Vec<Segment>, String> {
         let mut failed = "there is no other node to copy from".to_owned();
         for round in 0..limits::TRANSFER_ROUNDS_MAX {
             if round > 0 {
                 sleep(limits::TRANSFER_RETRY).await;
             }
             for node in self.sources() {
-                match self.copy_from(node, &wanted).await {
+                match self.fetch_replacement_from(node, &wanted).await {
                     Ok(segments) => return Ok(segments),
                     Err(why) => failed = why,
                 }
@@ -457,59 +457,59 @@ impl Worker {
         Err(failed)
     }
 
-    async fn copy_from(&self, node: NodeId, wanted: &Wanted) -> Result<Vec<Segment>, String> {
+    async fn fetch_replacement_from(&self, node: NodeId, wanted: &DamagedFile) -> Result<Vec<Segment>, String> {
         let manifest = self.manifest(node, true).await?;
         let offers = replacements(node, &manifest, wanted)?;
-        let _place =
-            self.arguments.site.transfers.places().acquire_owned().await.expect("the semaphore is never closed");
+        let _slot =
+            self.arguments.context.transfers.slots().acquire_owned().await.expect("the semaphore is never closed");
         let mut copies = Vec::new();
         for offer in offers {
-            self.bring(node, manifest.lease, &offer).await?;
+            self.download(node, manifest.lease, &offer).await?;
             match offer {
-                Offer::Segment(meta) => copies.push(meta),
-                Offer::Snapshot(position, fits) => {
+                Replacement::Segment(meta) => copies.push(meta),
+                Replacement::Snapshot(position, fits) => {
                     let install = move |disk: &dyn Disk, shard| repair::install_snapshot(disk, shard, position, fits);
-                    return match self.turn(install).await? {
-                        Mended::Done(()) => Ok(Vec::new()),
-                        Mended::Unfit(why) => Err(format!("from node {node}: {why}")),
+                    return match self.with_dir_lock(install).await? {
+                        RepairOutcome::Done(()) => Ok(Vec::new()),
+                        RepairOutcome::Rejected(why) => Err(format!("from node {node}: {why}")),
                     };
                 }
             }
         }
-        match self.turn(move |disk, shard| repair::install_segments(disk, shard, &copies)).await? {
-            Mended::Done(segments) => Ok(segments),
-            Mended::Unfit(why) => Err(format!("from node {node}: {why}")),
+        match self.with_dir_lock(move |disk, shard| repair::install_segments(disk, shard, &copies)).await? {
+            RepairOutcome::Done(segments) => Ok(segments),
+            RepairOutcome::Rejected(why) => Err(format!("from node {node}: {why}")),
         }
     }
 
     /// Downloads a file next to the ones that it will replace.
-    async fn bring(&self, node: NodeId, lease: u64, offer: &Offer) -> Result<(), String> {
-        let site = &self.arguments.site;
-        let name = repair::copy_name(&offer.name());
-        let shown = site.transfers.copies().begin(self.arguments.shard, CopyKind::Repair);
-        for question in offer.questions(self.arguments.shard, lease) {
-            shown.reached(node, question.offset, offer.bytes());
-            sleep(site.transfers.reserve(u64::from(question.length))).await;
-            let call = site.links.call(node, Method::Chunk, question.encode(), limits::TRANSFER_CHUNK_DEADLINE);
+    async fn download(&self, node: NodeId, lease: u64, offer: &Replacement) -> Result<(), String> {
+        let context = &self.arguments.context;
+        let name = repair::replacement_name(&offer.name());
+        let progress = context.transfers.progress().begin(self.arguments.shard, TransferKind::Repair);
+        for request in offer.chunk_requests(self.arguments.shard, lease) {
+            progress.update(node, request.offset, offer.bytes());
+            sleep(context.transfers.reserve(u64::from(request.length))).await;
+            let call = context.links.call(node, Method::Chunk, request.encode(), limits::TRANSFER_CHUNK_DEADLINE);
             let piece = call.await.map_err(|error| error.to_string())?;
-            if piece.len() != question.length as usize {
-                return Err(format!("node {node} sent {} bytes instead of {}", piece.len(), question.length));
+            if piece.len() != request.length as usize {
+                return Err(format!("node {node} sent {} bytes instead of {}", piece.len(), request.length));
             }
-            site.metrics.of::<TransferMetrics>().transferred("fetched", piece.len() as u64);
-            let (name, bytes, offset) = (name.clone(), offer.bytes(), question.offset);
-            self.turn(move |disk, shard| Ok(copy::append(disk, shard, &name, bytes, offset, &piece)?)).await?;
+            context.metrics.of::<TransferMetrics>().transferred("fetched", piece.len() as u64);
+            let (name, bytes, offset) = (name.clone(), offer.bytes(), request.offset);
+            self.with_dir_lock(move |disk, shard| Ok(snapshot_transfer::append(disk, shard, &name, bytes, offset, &piece)?)).await?;
         }
         Ok(())
     }
 
     /// Switches the local replica to these segment files.
     fn serve_from(&self, segments: Vec<Segment>) {
-        self.tell(ReplicaMessage::Repaired(segments.into_iter().map(Arc::new).collect()));
+        self.notify_replica(ReplicaMessage::Repaired(segments.into_iter().map(Arc::new).collect()));
     }
 
-    fn tell(&self, message: ReplicaMessage) {
-        let ScrubberArguments { shard, site, .. } = &self.arguments;
-        if let Some(replica) = site.board.shards().replica(*shard) {
+    fn notify_replica(&self, message: ReplicaMessage) {
+        let ScrubberArguments { shard, context, .. } = &self.arguments;
+        if let Some(replica) = context.state.shards().replica(*shard) {
             // A replica that is not running opens the files when it starts.
             let _ = replica.cast(message);
         }

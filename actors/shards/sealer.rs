@@ -10,55 +10,55 @@
 
 use std::sync::{Arc, OnceLock};
 
-use millpond::class::Class;
+use millpond::class::ErrorClass;
 use millpond::entry::SegmentMeta;
 use millpond::id::{Index, NodeId, Offset, ShardId};
 use millpond::shard::lifecycle::SealStage;
 use millpond::storage::segment::Segment;
 use tokio::time::Instant;
 
-use crate::env::Lane;
-use crate::machine::{self, MachineError, SealWork, Written};
+use crate::env::Pool;
+use crate::state_machine::{self, StateMachineError, SealWork, WrittenSegments};
 use crate::messages::ReplicaMessage;
-use crate::shards::copies::blocks::{self, Fetched};
+use crate::shards::copies::blocks::{self, FetchedBlocks};
 use crate::shards::metrics::ShardMetrics;
-use crate::shards::scrubber::{ScrubberMessage, Suspect};
-use crate::site::Site;
-use crate::site::folder::Folder;
-use crate::supervision::{Actor, ActorError, Address, Own};
+use crate::shards::scrubber::{ScrubberMessage, SuspectFile};
+use crate::context::NodeContext;
+use crate::context::group_dir::GroupDir;
+use crate::supervision::{Actor, ActorError, Address, SelfRef};
 
 #[derive(Debug)]
 pub enum SealerMessage {
     /// Writes the seal's segment.
-    Seal(Order),
+    Seal(SealerJob),
     /// Compacts these segments, as the seal requests.
-    Merge(Order, Vec<Arc<Segment>>),
+    Compact(SealerJob, Vec<Arc<Segment>>),
 }
 
 /// A job for the sealer.
 #[derive(Debug)]
-pub struct Order {
+pub struct SealerJob {
     pub work: Arc<SealWork>,
     /// The leader's node, if it is known and is not this node.
     pub leader: Option<NodeId>,
     /// Shared by all jobs of this seal.
-    pub done: Arc<Done>,
+    pub done: Arc<SealResultCache>,
     /// The replica incarnation that waits for the result.
-    pub reply: Own<ReplicaMessage>,
+    pub reply: SelfRef<ReplicaMessage>,
 }
 
 /// The segments already written for a seal. A repeated job must not write them again: the leader's bytes may differ from this node's, and
 /// the manifest has the hash of the first file.
 #[derive(Debug, Default)]
-pub struct Done {
-    head: OnceLock<Written>,
-    merged: OnceLock<Arc<Segment>>,
+pub struct SealResultCache {
+    head: OnceLock<WrittenSegments>,
+    compacted: OnceLock<Arc<Segment>>,
 }
 
-impl Done {
+impl SealResultCache {
     /// Returns the segment with this first and last offset, if it has been written.
     pub fn segment(&self, offsets: (Offset, Offset)) -> Option<Arc<Segment>> {
-        let mut written = self.head.get().and_then(Written::head).into_iter().chain(self.merged.get());
+        let mut written = self.head.get().and_then(WrittenSegments::head).into_iter().chain(self.compacted.get());
         written.find(|segment| (segment.meta().from, segment.meta().to) == offsets).cloned()
     }
 }
@@ -71,8 +71,8 @@ pub struct SealerArguments {
     pub shard: ShardId,
     pub replica: Address<ReplicaMessage>,
     pub scrubber: Address<ScrubberMessage>,
-    pub folder: Folder,
-    pub site: Site,
+    pub dir: GroupDir,
+    pub context: NodeContext,
 }
 
 impl Actor for Sealer {
@@ -82,7 +82,7 @@ impl Actor for Sealer {
 
     async fn pre_start(
         &self,
-        _: &Own<SealerMessage>,
+        _: &SelfRef<SealerMessage>,
         arguments: SealerArguments,
     ) -> Result<SealerArguments, ActorError> {
         // A replica that is not running yet has no job to resend.
@@ -93,7 +93,7 @@ impl Actor for Sealer {
 
     async fn handle(
         &self,
-        myself: &Own<SealerMessage>,
+        myself: &SelfRef<SealerMessage>,
         message: SealerMessage,
         state: &mut SealerArguments,
     ) -> Result<(), ActorError> {
@@ -102,9 +102,9 @@ impl Actor for Sealer {
                 myself.detail("sealing through", order.work.through());
                 state.seal(order);
             }
-            SealerMessage::Merge(order, segments) => {
+            SealerMessage::Compact(order, segments) => {
                 myself.detail("merging", format_args!("{} segments", segments.len()));
-                state.merge(order, segments);
+                state.compact(order, segments);
             }
         }
         Ok(())
@@ -112,45 +112,45 @@ impl Actor for Sealer {
 }
 
 impl SealerArguments {
-    fn seal(&self, order: Order) {
+    fn seal(&self, order: SealerJob) {
         let (offsets, this) = (order.work.head(), self.clone());
-        let (fetching, Order { work, done, reply, .. }) = (self.fetch(&order, offsets), order);
-        self.folder.run_after(&self.site.env, Lane::Seal, &reply, "sealing", fetching, move |fetched| {
+        let (fetching, SealerJob { work, done, reply, .. }) = (self.fetch(&order, offsets), order);
+        self.dir.run_after(&self.context.env, Pool::Seal, &reply, "sealing", fetching, move |fetched| {
             let outcome = once(&done.head, || this.write_head(&work, fetched));
             ReplicaMessage::SegmentWritten { through: work.through(), outcome }
         });
     }
 
-    fn merge(&self, order: Order, segments: Vec<Arc<Segment>>) {
-        let (offsets, through, this) = (order.work.merge(), order.work.through(), self.clone());
-        let (fetching, Order { done, reply, .. }) = (self.fetch(&order, offsets), order);
-        self.folder.run_after(&self.site.env, Lane::Merge, &reply, "compaction", fetching, move |fetched| {
-            let merged = once(&done.merged, || this.write_merged(through, &segments, fetched)).map_err(|error| {
-                told(this.shard, &error);
+    fn compact(&self, order: SealerJob, segments: Vec<Arc<Segment>>) {
+        let (offsets, through, this) = (order.work.compaction(), order.work.through(), self.clone());
+        let (fetching, SealerJob { done, reply, .. }) = (self.fetch(&order, offsets), order);
+        self.dir.run_after(&self.context.env, Pool::Compaction, &reply, "compaction", fetching, move |fetched| {
+            let result = once(&done.compacted, || this.write_compacted(through, &segments, fetched)).map_err(|error| {
+                log_compaction_failure(this.shard, &error);
                 // A scrubber that is not running checks every file soon after it starts.
                 error
-                    .damaged()
-                    .inspect(|offset| drop(this.scrubber.cast(ScrubberMessage::Look(Suspect::Segment(*offset)))))
+                    .damaged_offset()
+                    .inspect(|offset| drop(this.scrubber.cast(ScrubberMessage::Check(SuspectFile::Segment(*offset)))))
             });
-            ReplicaMessage::Merged { through, merged }
+            ReplicaMessage::CompactionEnded { through, result }
         });
     }
 
-    fn fetch(&self, order: &Order, offsets: Option<(Offset, Offset)>) -> impl Future<Output = Option<Fetched>> + use<> {
-        let (site, shard, leader, waiting) = (self.site.clone(), self.shard, order.leader, order.reply.clone());
+    fn fetch(&self, order: &SealerJob, offsets: Option<(Offset, Offset)>) -> impl Future<Output = Option<FetchedBlocks>> + use<> {
+        let (context, shard, leader, waiting) = (self.context.clone(), self.shard, order.leader, order.reply.clone());
         let offsets = offsets.filter(|offsets| order.done.segment(*offsets).is_none());
-        async move { blocks::fetch(&site, leader?, shard, offsets?, &waiting).await }
+        async move { blocks::fetch(&context, leader?, shard, offsets?, &waiting).await }
     }
 
-    fn write_head(&self, work: &SealWork, fetched: Option<Fetched>) -> Result<Written, MachineError> {
+    fn write_head(&self, work: &SealWork, fetched: Option<FetchedBlocks>) -> Result<WrittenSegments, StateMachineError> {
         let (started, shard, index) = (Instant::now(), self.shard, work.through().0);
         let adopted = fetched.and_then(|fetched| {
             let SealWork::Shard(job) = work else { return None };
-            let adopted = self.adopt(job.offsets()?, job.digest().ok()?, fetched).map(Written::of);
-            adopted.or_else(|| millpond::mutant!(RefusedNotSealed).then(Written::default))
+            let adopted = self.write_leader_segment(job.offsets()?, job.digest().ok()?, fetched).map(WrittenSegments::from_head);
+            adopted.or_else(|| millpond::mutant!(RefusedNotSealed).then(WrittenSegments::default))
         });
-        let written = adopted.map_or_else(|| work.write_segment(&self.site.env.disk), Ok)?;
-        self.site.metrics.of::<ShardMetrics>().sealed(written.raw_bytes(), written.bytes(), started.elapsed());
+        let written = adopted.map_or_else(|| work.write_segment(&self.context.env.disk), Ok)?;
+        self.context.metrics.of::<ShardMetrics>().sealed(written.raw_bytes(), written.bytes(), started.elapsed());
         if written.bytes() > 0 {
             tracing::info!(name: "segment_sealed", %shard, index, bytes = written.bytes(), "segment written");
         } else {
@@ -159,28 +159,28 @@ impl SealerArguments {
         Ok(written)
     }
 
-    fn write_merged(
+    fn write_compacted(
         &self,
         through: Index,
         segments: &[Arc<Segment>],
-        fetched: Option<Fetched>,
-    ) -> Result<Arc<Segment>, MachineError> {
+        fetched: Option<FetchedBlocks>,
+    ) -> Result<Arc<Segment>, StateMachineError> {
         let (started, shard) = (Instant::now(), self.shard);
         let all = SegmentMeta::joined(segments.iter().map(|segment| segment.meta()));
-        let adopted = all.zip(fetched).and_then(|(all, fetched)| self.adopt((all.from, all.to), all.digest, fetched));
-        let merged = adopted.map_or_else(|| machine::merge(&self.site.env.disk, shard, segments), Ok)?;
+        let adopted = all.zip(fetched).and_then(|(all, fetched)| self.write_leader_segment((all.from, all.to), all.digest, fetched));
+        let merged = adopted.map_or_else(|| state_machine::compact(&self.context.env.disk, shard, segments), Ok)?;
         let bytes = merged.meta().bytes;
-        self.site.metrics.of::<ShardMetrics>().compacted(bytes, started.elapsed());
+        self.context.metrics.of::<ShardMetrics>().compacted(bytes, started.elapsed());
         tracing::info!(name: "segments_compacted", %shard, index = through.0, segments = segments.len(), bytes, "segments compacted");
         Ok(merged)
     }
 
     /// Verifies and writes the leader's segment. Returns `None` if this node must encode its own.
-    fn adopt(&self, offsets: (Offset, Offset), digest: u128, fetched: Fetched) -> Option<Arc<Segment>> {
+    fn write_leader_segment(&self, offsets: (Offset, Offset), digest: u128, fetched: FetchedBlocks) -> Option<Arc<Segment>> {
         let shard = self.shard;
-        match machine::adopt(&*self.site.env.disk, shard, offsets, digest, fetched.blocks) {
+        match state_machine::write_leader_segment(&*self.context.env.disk, shard, offsets, digest, fetched.blocks) {
             Ok(segment) => {
-                self.site.metrics.of::<ShardMetrics>().adopted(segment.meta().bytes);
+                self.context.metrics.of::<ShardMetrics>().adopted(segment.meta().bytes);
                 tracing::debug!(name: "leader_segment_adopted", %shard, "verified the leader's segment");
                 Some(segment)
             }
@@ -193,14 +193,14 @@ impl SealerArguments {
 }
 
 /// Calls `write` unless its result is cached. There is no race, because the directory lock admits one job at a time.
-fn once<T: Clone>(done: &OnceLock<T>, write: impl FnOnce() -> Result<T, MachineError>) -> Result<T, MachineError> {
+fn once<T: Clone>(done: &OnceLock<T>, write: impl FnOnce() -> Result<T, StateMachineError>) -> Result<T, StateMachineError> {
     let written = done.get().cloned().map_or_else(write, Ok)?;
     Ok(done.get_or_init(|| written).clone())
 }
 
 /// Logs a failed compaction. Disk errors and damaged files are expected, but output that fails verification is a bug.
-fn told(shard: ShardId, error: &MachineError) {
-    if matches!(error, MachineError::Shard(error) if error.class() == Class::Fatal) {
+fn log_compaction_failure(shard: ShardId, error: &StateMachineError) {
+    if matches!(error, StateMachineError::Shard(error) if error.class() == ErrorClass::Fatal) {
         tracing::error!(name: "compaction_mismatch", %shard, %error, "compaction output does not match its inputs; keeping the inputs");
     } else {
         tracing::warn!(name: "compaction_failed", %shard, %error, "compaction failed; keeping the input segments");

@@ -18,11 +18,11 @@ use millpond::storage::disk::Disk;
 use millpond::storage::{segment, snapshot};
 use tokio::task::JoinHandle;
 
-use crate::env::{Env, Lane};
-use crate::machine::{MachineError, SealWork};
+use crate::env::{Env, Pool};
+use crate::state_machine::{StateMachineError, SealWork};
 use crate::messages::ReplicaMessage;
-use crate::site::folder::Folder;
-use crate::supervision::{Actor, ActorError, Address, Own};
+use crate::context::group_dir::GroupDir;
+use crate::supervision::{Actor, ActorError, Address, SelfRef};
 
 #[derive(Debug)]
 pub enum SnapshotterMessage {
@@ -36,16 +36,16 @@ pub enum SnapshotterMessage {
         /// The group's members at the seal.
         members: Members,
         /// The replica incarnation that waits for the result.
-        reply: Own<ReplicaMessage>,
+        reply: SelfRef<ReplicaMessage>,
     },
     /// Deletes segments that a durable snapshot no longer lists.
-    Remove { shard: ShardId, gone: Gone },
+    Remove { shard: ShardId, obsolete: ObsoleteSegments },
     /// A deletion attempt ended.
     Removed {
         shard: ShardId,
-        gone: Gone,
+        obsolete: ObsoleteSegments,
         /// The number of files that remain because they are leased.
-        left: Result<usize, MachineError>,
+        left: Result<usize, StateMachineError>,
     },
     /// A job of this incarnation panicked on a worker thread. Contains the job's name, for the supervision tree.
     WorkPanicked(&'static str),
@@ -53,26 +53,26 @@ pub enum SnapshotterMessage {
 
 /// Segments that no snapshot lists any more.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Gone {
+pub struct ObsoleteSegments {
     /// Retention dropped all segments below this offset.
     first: Offset,
     /// Offset ranges of segments whose records are in another segment.
     replaced: BTreeSet<(Offset, Offset)>,
 }
 
-impl Gone {
+impl ObsoleteSegments {
     pub fn new(first: Offset, replaced: BTreeSet<(Offset, Offset)>) -> Self {
         Self { first, replaced }
     }
 
-    fn remove(&self, disk: &dyn Disk, shard: ShardId) -> Result<usize, MachineError> {
+    fn remove(&self, disk: &dyn Disk, shard: ShardId) -> Result<usize, StateMachineError> {
         let ended = if self.first > Offset(0) { segment::remove_below(disk, shard, self.first)? } else { 0 };
         let replaced =
             if self.replaced.is_empty() { 0 } else { snapshot::remove_replaced(disk, shard, &self.replaced)? };
         Ok(ended + replaced)
     }
 
-    fn and(mut self, other: Self) -> Self {
+    fn union(mut self, other: Self) -> Self {
         self.replaced.extend(other.replaced);
         Self { first: self.first.max(other.first), ..self }
     }
@@ -84,7 +84,7 @@ pub struct Snapshotter;
 #[derive(Debug)]
 pub struct SnapshotterArguments {
     pub replica: Address<ReplicaMessage>,
-    pub folder: Folder,
+    pub dir: GroupDir,
     pub env: Env,
 }
 
@@ -92,7 +92,7 @@ pub struct SnapshotterArguments {
 pub struct SnapshotterState {
     arguments: SnapshotterArguments,
     /// The deletion that is waiting to be retried, and its timer.
-    retry: Option<(Gone, JoinHandle<()>)>,
+    retry: Option<(ObsoleteSegments, JoinHandle<()>)>,
 }
 
 impl Actor for Snapshotter {
@@ -102,7 +102,7 @@ impl Actor for Snapshotter {
 
     async fn pre_start(
         &self,
-        _: &Own<SnapshotterMessage>,
+        _: &SelfRef<SnapshotterMessage>,
         arguments: SnapshotterArguments,
     ) -> Result<SnapshotterState, ActorError> {
         // A replica that is not running yet has no job to resend.
@@ -112,7 +112,7 @@ impl Actor for Snapshotter {
 
     async fn handle(
         &self,
-        myself: &Own<SnapshotterMessage>,
+        myself: &SelfRef<SnapshotterMessage>,
         message: SnapshotterMessage,
         state: &mut SnapshotterState,
     ) -> Result<(), ActorError> {
@@ -124,24 +124,24 @@ impl Actor for Snapshotter {
                 let write = move || {
                     let through = work.through();
                     let outcome = work.write_snapshot(&disk, manifest, &members);
-                    let gone = Gone::new(work.first_offset(), replaced);
-                    if outcome.is_ok() && gone != Gone::default() {
+                    let obsolete = ObsoleteSegments::new(work.first_offset(), replaced);
+                    if outcome.is_ok() && obsolete != ObsoleteSegments::default() {
                         // If this incarnation has stopped, the replica deletes the files at its next start.
-                        let _ = myself.cast(SnapshotterMessage::Remove { shard: work.shard(), gone });
+                        let _ = myself.cast(SnapshotterMessage::Remove { shard: work.shard(), obsolete });
                     }
                     ReplicaMessage::SnapshotWritten { through, outcome }
                 };
-                state.arguments.folder.run(&state.arguments.env, Lane::Snapshot, &reply, "writing a snapshot", write);
+                state.arguments.dir.run(&state.arguments.env, Pool::Snapshot, &reply, "writing a snapshot", write);
             }
-            SnapshotterMessage::Remove { shard, gone } => {
+            SnapshotterMessage::Remove { shard, obsolete } => {
                 let removed = move || {
-                    let left = gone.remove(&*disk, shard);
-                    SnapshotterMessage::Removed { shard, gone, left }
+                    let left = obsolete.remove(&*disk, shard);
+                    SnapshotterMessage::Removed { shard, obsolete, left }
                 };
                 let panicked = SnapshotterMessage::WorkPanicked("removing segments");
-                state.arguments.folder.run_for(&state.arguments.env, myself, panicked, removed);
+                state.arguments.dir.run_for(&state.arguments.env, myself, panicked, removed);
             }
-            SnapshotterMessage::Removed { shard, gone, left } => state.removed(myself, shard, gone, left),
+            SnapshotterMessage::Removed { shard, obsolete, left } => state.removed(myself, shard, obsolete, left),
             SnapshotterMessage::WorkPanicked(what) => return Err(format!("{what} panicked on a worker thread").into()),
         }
         Ok(())
@@ -152,10 +152,10 @@ impl SnapshotterState {
     /// Schedules a retry if files are leased or the deletion failed. All pending deletions share one timer.
     fn removed(
         &mut self,
-        myself: &Own<SnapshotterMessage>,
+        myself: &SelfRef<SnapshotterMessage>,
         shard: ShardId,
-        gone: Gone,
-        left: Result<usize, MachineError>,
+        obsolete: ObsoleteSegments,
+        left: Result<usize, StateMachineError>,
     ) {
         if let Err(error) = &left {
             tracing::warn!(%shard, %error, "cannot delete obsolete segments; will retry");
@@ -164,11 +164,11 @@ impl SnapshotterState {
             return;
         }
         let waiting = self.retry.take().filter(|(_, timer)| !timer.is_finished());
-        let gone = waiting.into_iter().fold(gone, |gone, (waiting, timer)| {
+        let obsolete = waiting.into_iter().fold(obsolete, |obsolete, (waiting, timer)| {
             timer.abort();
-            gone.and(waiting)
+            obsolete.union(waiting)
         });
-        let message = SnapshotterMessage::Remove { shard, gone: gone.clone() };
-        self.retry = Some((gone, myself.cast_after(limits::LEASED_RETRY, message)));
+        let message = SnapshotterMessage::Remove { shard, obsolete: obsolete.clone() };
+        self.retry = Some((obsolete, myself.cast_after(limits::LEASED_RETRY, message)));
     }
 }

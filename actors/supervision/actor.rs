@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ractor::{ActorCell, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 
 use super::Children;
-use super::seat::{Envelope, Own, Seat};
+use super::address::{Envelope, SelfRef, ActorSlot};
 
 /// An error that stops an actor. It is recorded as the exit reason.
 pub type ActorError = ActorProcessingErr;
@@ -24,7 +24,7 @@ pub trait Actor: Sized + Send + Sync + 'static {
     /// The supervisor counts an error or a panic as an exit.
     fn pre_start(
         &self,
-        myself: &Own<Self::Message>,
+        myself: &SelfRef<Self::Message>,
         arguments: Self::Arguments,
     ) -> impl Future<Output = Result<Self::State, ActorError>> + Send;
 
@@ -34,7 +34,7 @@ pub trait Actor: Sized + Send + Sync + 'static {
     /// An error or a panic stops the incarnation, and the supervisor counts it as an exit.
     fn handle(
         &self,
-        myself: &Own<Self::Message>,
+        myself: &SelfRef<Self::Message>,
         message: Self::Message,
         state: &mut Self::State,
     ) -> impl Future<Output = Result<(), ActorError>> + Send;
@@ -45,7 +45,7 @@ pub trait Actor: Sized + Send + Sync + 'static {
     /// An error is logged as the exit reason.
     fn post_stop(
         &self,
-        _myself: &Own<Self::Message>,
+        _myself: &SelfRef<Self::Message>,
         _state: &mut Self::State,
     ) -> impl Future<Output = Result<(), ActorError>> + Send {
         async { Ok(()) }
@@ -57,41 +57,41 @@ pub trait Actor: Sized + Send + Sync + 'static {
     }
 }
 
-pub(super) struct Shell<A: Actor> {
+pub(super) struct ActorWrapper<A: Actor> {
     actor: A,
-    seat: Arc<Seat<A::Message>>,
+    slot: Arc<ActorSlot<A::Message>>,
 }
 
-impl<A: Actor> Shell<A> {
+impl<A: Actor> ActorWrapper<A> {
     pub(super) async fn spawn(
         actor: A,
-        seat: Arc<Seat<A::Message>>,
+        slot: Arc<ActorSlot<A::Message>>,
         arguments: A::Arguments,
         supervisor: ActorCell,
     ) -> Result<ActorCell, SpawnErr> {
-        let shell = Self { actor, seat };
-        let (actor, _ends) = ractor::Actor::spawn_linked(None, shell, arguments, supervisor).await?;
+        let wrapper = Self { actor, slot };
+        let (actor, _ends) = ractor::Actor::spawn_linked(None, wrapper, arguments, supervisor).await?;
         Ok(actor.get_cell())
     }
 }
 
 /// Unregisters the incarnation from its address when it ends, for any reason.
-struct Life<M: Send + 'static>(Own<M>);
+struct IncarnationGuard<M: Send + 'static>(SelfRef<M>);
 
-impl<M: Send + 'static> Drop for Life<M> {
+impl<M: Send + 'static> Drop for IncarnationGuard<M> {
     fn drop(&mut self) {
-        self.0.seat().vacate(self.0.incarnation());
+        self.0.slot().vacate(self.0.incarnation());
     }
 }
 
-pub(super) struct ShellState<A: Actor> {
-    life: Life<A::Message>,
+pub(super) struct WrapperState<A: Actor> {
+    guard: IncarnationGuard<A::Message>,
     state: A::State,
 }
 
-impl<A: Actor> ractor::Actor for Shell<A> {
+impl<A: Actor> ractor::Actor for ActorWrapper<A> {
     type Msg = Envelope<A::Message>;
-    type State = ShellState<A>;
+    type State = WrapperState<A>;
     type Arguments = A::Arguments;
 
     async fn pre_start(
@@ -99,13 +99,13 @@ impl<A: Actor> ractor::Actor for Shell<A> {
         myself: ActorRef<Self::Msg>,
         arguments: Self::Arguments,
     ) -> Result<Self::State, ActorProcessingErr> {
-        let life = Life(self.seat.occupy(myself));
-        let state = self.actor.pre_start(&life.0, arguments).await?;
-        Ok(ShellState { life, state })
+        let guard = IncarnationGuard(self.slot.occupy(myself));
+        let state = self.actor.pre_start(&guard.0, arguments).await?;
+        Ok(WrapperState { guard, state })
     }
 
     async fn post_start(&self, _: ActorRef<Self::Msg>, state: &mut Self::State) -> Result<(), ActorProcessingErr> {
-        self.seat.record().running(state.life.0.incarnation());
+        self.slot.record().mark_running(state.guard.0.incarnation());
         Ok(())
     }
 
@@ -115,11 +115,11 @@ impl<A: Actor> ractor::Actor for Shell<A> {
         envelope: Self::Msg,
         state: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
-        state.life.0.handled();
+        state.guard.0.count_handled();
         match envelope {
-            Envelope::Message(message) => self.actor.handle(&state.life.0, message, &mut state.state).await,
+            Envelope::Message(message) => self.actor.handle(&state.guard.0, message, &mut state.state).await,
             Envelope::Child(notice) => match self.actor.children(&mut state.state) {
-                Some(children) => children.on_notice(notice),
+                Some(children) => children.on_start_result(notice),
                 None => Ok(()),
             },
             Envelope::Crash => panic!("crashed on purpose"),
@@ -139,7 +139,7 @@ impl<A: Actor> ractor::Actor for Shell<A> {
     }
 
     async fn post_stop(&self, _: ActorRef<Self::Msg>, state: &mut Self::State) -> Result<(), ActorProcessingErr> {
-        self.actor.post_stop(&state.life.0, &mut state.state).await?;
+        self.actor.post_stop(&state.guard.0, &mut state.state).await?;
         if let Some(children) = self.actor.children(&mut state.state) {
             children.stop_all().await;
         }

@@ -20,7 +20,7 @@ pub enum GiveUp {
 
 /// A restart policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Restart {
+pub struct RestartPolicy {
     /// Restarts allowed within `period`.
     pub intensity: u32,
     /// The sliding window in which exits are counted.
@@ -31,7 +31,7 @@ pub struct Restart {
     pub after_budget: GiveUp,
 }
 
-impl Restart {
+impl RestartPolicy {
     /// For actors that the node depends on: a few restarts, then the node exits with an error.
     pub const VITAL: Self = Self {
         intensity: 5,
@@ -55,7 +55,7 @@ impl Restart {
     };
 }
 
-impl fmt::Display for Restart {
+impl fmt::Display for RestartPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.intensity == 0 {
             f.write_str("never restarted")?;
@@ -72,17 +72,17 @@ impl fmt::Display for Restart {
 
 /// The response to one exit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Decision {
+pub enum RestartDecision {
     /// Restart the child after this delay.
     RestartAfter(Duration),
-    /// The budget is exhausted: apply [`Restart::after_budget`].
+    /// The budget is exhausted: apply [`RestartPolicy::after_budget`].
     GiveUp,
 }
 
 /// The exit times of one child within the policy's period. Holds at most `intensity + 1` entries.
 #[derive(Clone, Debug)]
-pub struct Budget {
-    restart: Restart,
+pub struct RestartBudget {
+    policy: RestartPolicy,
     exits: VecDeque<Instant>,
 }
 
@@ -98,17 +98,17 @@ pub(super) struct BudgetRow {
     down_seconds: Option<u64>,
 }
 
-impl Budget {
-    pub fn new(restart: Restart) -> Self {
-        Self { restart, exits: VecDeque::new() }
+impl RestartBudget {
+    pub fn new(policy: RestartPolicy) -> Self {
+        Self { policy, exits: VecDeque::new() }
     }
 
-    pub(super) fn restart(&self) -> Restart {
-        self.restart
+    pub(super) fn policy(&self) -> RestartPolicy {
+        self.policy
     }
 
     pub(super) fn row(&self, now: Instant) -> BudgetRow {
-        let Restart { intensity, period, after_budget, .. } = self.restart;
+        let RestartPolicy { intensity, period, after_budget, .. } = self.policy;
         let spent = self.exits.iter().filter(|exit| now.duration_since(**exit) < period).count();
         let down_seconds = match after_budget {
             GiveUp::StopParent => None,
@@ -118,17 +118,17 @@ impl Budget {
     }
 
     /// Records an exit and decides whether to restart.
-    pub fn on_exit(&mut self, now: Instant) -> Decision {
-        while self.exits.front().is_some_and(|exit| now.duration_since(*exit) >= self.restart.period) {
+    pub fn on_exit(&mut self, now: Instant) -> RestartDecision {
+        while self.exits.front().is_some_and(|exit| now.duration_since(*exit) >= self.policy.period) {
             self.exits.pop_front();
         }
-        if self.exits.len() >= self.restart.intensity as usize {
-            return Decision::GiveUp;
+        if self.exits.len() >= self.policy.intensity as usize {
+            return RestartDecision::GiveUp;
         }
-        let (first, longest) = self.restart.backoff;
+        let (first, longest) = self.policy.backoff;
         let doublings = u32::try_from(self.exits.len()).unwrap_or(u32::MAX).min(31);
         self.exits.push_back(now);
-        Decision::RestartAfter(first.saturating_mul(1 << doublings).min(longest))
+        RestartDecision::RestartAfter(first.saturating_mul(1 << doublings).min(longest))
     }
 }
 
@@ -136,7 +136,7 @@ impl Budget {
 mod tests {
     use super::*;
 
-    const RESTART: Restart = Restart {
+    const RESTART: RestartPolicy = RestartPolicy {
         intensity: 3,
         period: Duration::from_secs(10),
         backoff: (Duration::from_millis(100), Duration::from_millis(250)),
@@ -145,37 +145,37 @@ mod tests {
 
     #[test]
     fn the_backoff_doubles_up_to_its_maximum_until_the_budget_is_exhausted() {
-        let mut budget = Budget::new(RESTART);
+        let mut budget = RestartBudget::new(RESTART);
         let now = Instant::now();
         for wait in [100, 200, 250] {
-            assert_eq!(budget.on_exit(now), Decision::RestartAfter(Duration::from_millis(wait)));
+            assert_eq!(budget.on_exit(now), RestartDecision::RestartAfter(Duration::from_millis(wait)));
         }
-        assert_eq!(budget.on_exit(now), Decision::GiveUp);
+        assert_eq!(budget.on_exit(now), RestartDecision::GiveUp);
     }
 
     #[test]
     fn an_exit_older_than_the_period_is_forgotten() {
-        let mut budget = Budget::new(RESTART);
+        let mut budget = RestartBudget::new(RESTART);
         let start = Instant::now();
         for second in [0, 4, 8] {
             budget.on_exit(start + Duration::from_secs(second));
         }
-        assert_eq!(budget.on_exit(start + Duration::from_secs(9)), Decision::GiveUp);
+        assert_eq!(budget.on_exit(start + Duration::from_secs(9)), RestartDecision::GiveUp);
         assert_eq!(
             budget.on_exit(start + Duration::from_secs(10)),
-            Decision::RestartAfter(Duration::from_millis(250)),
+            RestartDecision::RestartAfter(Duration::from_millis(250)),
             "the first exit left the window, two are still in it"
         );
     }
 
     #[test]
     fn zero_intensity_means_no_restart() {
-        assert_eq!(Budget::new(Restart::NEVER).on_exit(Instant::now()), Decision::GiveUp);
+        assert_eq!(RestartBudget::new(RestartPolicy::NEVER).on_exit(Instant::now()), RestartDecision::GiveUp);
     }
 
     #[test]
     fn a_restart_policy_is_displayed_as_text() {
-        assert_eq!(Restart::ISOLATED.to_string(), "5 restarts in 60s, backoff 50ms to 2s, then down, retry after 60s");
-        assert_eq!(Restart::NEVER.to_string(), "never restarted, then the parent stops");
+        assert_eq!(RestartPolicy::ISOLATED.to_string(), "5 restarts in 60s, backoff 50ms to 2s, then down, retry after 60s");
+        assert_eq!(RestartPolicy::NEVER.to_string(), "never restarted, then the parent stops");
     }
 }

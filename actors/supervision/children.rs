@@ -16,23 +16,23 @@ use ractor::{ActorCell, SpawnErr, SupervisionEvent};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::actor::{Actor, ActorError, Shell};
-use super::budget::{Budget, Decision, GiveUp, Restart};
+use super::actor::{Actor, ActorError, ActorWrapper};
+use super::budget::{RestartBudget, RestartDecision, GiveUp, RestartPolicy};
 use super::record::ActorRecord;
-use super::seat::{Address, Own};
+use super::address::{Address, SelfRef};
 
 /// How long a stopping supervisor waits for each child.
-const STOP_WAIT: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum number of exits kept for children whose start has not been reported yet. Few children start concurrently.
-const EARLY_ENDS_MAX: usize = 64;
+const EARLY_EXITS_MAX: usize = 64;
 
 type Starting = Pin<Box<dyn Future<Output = Result<ActorCell, SpawnErr>> + Send>>;
 
 /// The recipe for starting and restarting a child.
 pub struct ChildSpec {
     record: Arc<ActorRecord>,
-    restart: Restart,
+    restart: RestartPolicy,
     start: Arc<dyn Fn(ActorCell) -> Starting + Send + Sync>,
 }
 
@@ -46,13 +46,13 @@ impl ChildSpec {
     /// Describes a child at `address`. `make` creates the actor and its arguments for each incarnation.
     pub fn new<A: Actor>(
         address: &Address<A::Message>,
-        restart: Restart,
+        restart: RestartPolicy,
         make: impl Fn() -> (A, A::Arguments) + Send + Sync + 'static,
     ) -> Self {
-        let seat = Arc::clone(address.seat());
+        let actor_record = Arc::clone(address.slot());
         let start = move |supervisor: ActorCell| -> Starting {
             let (actor, arguments) = make();
-            Box::pin(Shell::spawn(actor, Arc::clone(&seat), arguments, supervisor))
+            Box::pin(ActorWrapper::spawn(actor, Arc::clone(&actor_record), arguments, supervisor))
         };
         Self { record: Arc::clone(address.record()), restart, start: Arc::new(start) }
     }
@@ -61,20 +61,20 @@ impl ChildSpec {
     /// supervisor. The tree shows its state and restarts but does not count its messages.
     pub fn plain<F>(
         record: Arc<ActorRecord>,
-        restart: Restart,
+        restart: RestartPolicy,
         start: impl Fn(Incarnation, ActorCell) -> F + Send + Sync + 'static,
     ) -> Self
     where
         F: Future<Output = Result<ActorCell, SpawnErr>> + Send + 'static,
     {
-        let seat = Arc::clone(&record);
+        let actor_record = Arc::clone(&record);
         let start = move |supervisor: ActorCell| -> Starting {
-            let (incarnation, _) = seat.begin();
+            let (incarnation, _) = actor_record.begin_incarnation();
             let starting = start(incarnation, supervisor);
-            let seat = Arc::clone(&seat);
+            let actor_record = Arc::clone(&actor_record);
             Box::pin(async move {
                 let cell = starting.await?;
-                seat.running(incarnation);
+                actor_record.mark_running(incarnation);
                 Ok(cell)
             })
         };
@@ -83,35 +83,35 @@ impl ChildSpec {
 }
 
 /// The result of a background start.
-pub(super) struct Notice {
+pub(super) struct StartResult {
     child: Arc<str>,
     attempt: u64,
     outcome: Result<ActorCell, SpawnErr>,
 }
 
-enum Phase {
+enum ChildPhase {
     Starting(JoinHandle<()>),
     Running(ActorCell),
     /// Asked to stop. Once it exits, it is removed or replaced by the given spec.
-    Leaving(ActorCell, Option<ChildSpec>),
+    Stopping(ActorCell, Option<ChildSpec>),
 }
 
 struct Child {
     spec: ChildSpec,
-    budget: Budget,
+    budget: RestartBudget,
     order: u64,
     attempt: u64,
-    phase: Phase,
+    phase: ChildPhase,
 }
 
 /// The children of one supervisor. Each has its own restart budget, and one child's exit does not affect the others.
 pub struct Children {
     supervisor: ActorCell,
-    notify: Arc<dyn Fn(Notice) + Send + Sync>,
+    notify: Arc<dyn Fn(StartResult) + Send + Sync>,
     children: BTreeMap<Arc<str>, Child>,
     attempts: u64,
     /// Exits that arrived before the result of their start, oldest first.
-    early_ends: VecDeque<(ActorCell, String)>,
+    early_exits: VecDeque<(ActorCell, String)>,
 }
 
 impl fmt::Debug for Children {
@@ -123,7 +123,7 @@ impl fmt::Debug for Children {
 impl Drop for Children {
     fn drop(&mut self) {
         for child in self.children.values() {
-            if let Phase::Starting(start) = &child.phase {
+            if let ChildPhase::Starting(start) = &child.phase {
                 start.abort();
             }
         }
@@ -131,13 +131,13 @@ impl Drop for Children {
 }
 
 impl Children {
-    pub fn new<M: Send + 'static>(myself: &Own<M>) -> Self {
+    pub fn new<M: Send + 'static>(myself: &SelfRef<M>) -> Self {
         Self {
             supervisor: myself.cell(),
             notify: Arc::new(myself.notifier()),
             children: BTreeMap::new(),
             attempts: 0,
-            early_ends: VecDeque::new(),
+            early_exits: VecDeque::new(),
         }
     }
 
@@ -147,16 +147,16 @@ impl Children {
     /// If the child fails to start, it is not added.
     pub async fn start(&mut self, spec: ChildSpec) -> Result<(), ActorError> {
         assert!(!self.children.contains_key(spec.record.name()), "{} is already a child", spec.record.name());
-        spec.record.supervised(spec.restart);
+        spec.record.set_policy(spec.restart);
         let name = Arc::clone(spec.record.name());
         match (spec.start)(self.supervisor.clone()).await {
             Ok(cell) => {
-                self.insert(spec, Phase::Running(cell));
+                self.insert(spec, ChildPhase::Running(cell));
                 Ok(())
             }
-            Err(refused) => {
-                let reason = start_reason(&refused);
-                spec.record.failed(&reason, ActorState::Stopped);
+            Err(error) => {
+                let reason = start_reason(&error);
+                spec.record.record_exit(&reason, ActorState::Stopped);
                 Err(format!("{name} did not start: {reason}").into())
             }
         }
@@ -168,30 +168,30 @@ impl Children {
     pub fn add(&mut self, spec: ChildSpec) {
         if let Some(child) = self.children.get_mut(spec.record.name()) {
             match &mut child.phase {
-                Phase::Leaving(_, next) => *next = Some(spec),
-                Phase::Starting(_) | Phase::Running(_) => {}
+                ChildPhase::Stopping(_, next) => *next = Some(spec),
+                ChildPhase::Starting(_) | ChildPhase::Running(_) => {}
             }
             return;
         }
-        spec.record.supervised(spec.restart);
-        let start = self.begin(&spec, Duration::ZERO);
-        self.insert(spec, Phase::Starting(start));
+        spec.record.set_policy(spec.restart);
+        let start = self.spawn_start(&spec, Duration::ZERO);
+        self.insert(spec, ChildPhase::Starting(start));
     }
 
     /// Stops a child and removes it once it has exited. Returns whether the child existed.
     pub fn remove(&mut self, name: &str, reason: &str) -> bool {
         let Some(child) = self.children.get_mut(name) else { return false };
         match &mut child.phase {
-            Phase::Starting(start) => {
+            ChildPhase::Starting(start) => {
                 start.abort();
-                child.spec.record.failed(reason, ActorState::Stopped);
+                child.spec.record.record_exit(reason, ActorState::Stopped);
                 self.children.remove(name);
             }
-            Phase::Running(cell) => {
+            ChildPhase::Running(cell) => {
                 cell.stop(Some(reason.to_owned()));
-                child.phase = Phase::Leaving(cell.clone(), None);
+                child.phase = ChildPhase::Stopping(cell.clone(), None);
             }
-            Phase::Leaving(_, next) => *next = None,
+            ChildPhase::Stopping(_, next) => *next = None,
         }
         true
     }
@@ -207,10 +207,10 @@ impl Children {
         children.sort_by_key(|child| std::cmp::Reverse(child.order));
         for child in children {
             match child.phase {
-                Phase::Starting(start) => start.abort(),
-                Phase::Running(cell) | Phase::Leaving(cell, _) => {
+                ChildPhase::Starting(start) => start.abort(),
+                ChildPhase::Running(cell) | ChildPhase::Stopping(cell, _) => {
                     let stopped =
-                        cell.stop_and_wait(Some("the supervisor is stopping".to_owned()), Some(STOP_WAIT)).await;
+                        cell.stop_and_wait(Some("the supervisor is stopping".to_owned()), Some(STOP_TIMEOUT)).await;
                     if let Err(error) = stopped {
                         tracing::warn!(actor = %child.spec.record.name(), %error, "actor did not stop in time");
                     }
@@ -219,8 +219,8 @@ impl Children {
         }
     }
 
-    fn insert(&mut self, spec: ChildSpec, phase: Phase) {
-        let budget = Budget::new(spec.restart);
+    fn insert(&mut self, spec: ChildSpec, phase: ChildPhase) {
+        let budget = RestartBudget::new(spec.restart);
         let name = Arc::clone(spec.record.name());
         let child = Child { spec, budget, order: self.attempts, attempt: self.attempts, phase };
         self.attempts += 1;
@@ -228,37 +228,37 @@ impl Children {
     }
 
     /// Starts a child in a background task. The attempt number distinguishes its result from those of earlier starts.
-    fn begin(&mut self, spec: &ChildSpec, wait: Duration) -> JoinHandle<()> {
+    fn spawn_start(&mut self, spec: &ChildSpec, wait: Duration) -> JoinHandle<()> {
         let (start, child) = (Arc::clone(&spec.start), Arc::clone(spec.record.name()));
         let (supervisor, notify, attempt) = (self.supervisor.clone(), Arc::clone(&self.notify), self.attempts);
         tokio::spawn(async move {
             tokio::time::sleep(wait).await;
             let outcome = start(supervisor).await;
-            notify(Notice { child, attempt, outcome });
+            notify(StartResult { child, attempt, outcome });
         })
     }
 
-    pub(super) fn on_notice(&mut self, notice: Notice) -> Result<(), ActorError> {
-        let awaited = self.children.get_mut(&notice.child).filter(|child| child.attempt == notice.attempt);
-        let Some(child) = awaited.filter(|child| matches!(child.phase, Phase::Starting(_))) else {
+    pub(super) fn on_start_result(&mut self, result: StartResult) -> Result<(), ActorError> {
+        let awaited = self.children.get_mut(&result.child).filter(|child| child.attempt == result.attempt);
+        let Some(child) = awaited.filter(|child| matches!(child.phase, ChildPhase::Starting(_))) else {
             // The child was removed while it was starting, so stop the orphaned incarnation.
-            if let Ok(cell) = notice.outcome {
+            if let Ok(cell) = result.outcome {
                 cell.stop(Some("removed while starting".to_owned()));
             }
             return Ok(());
         };
-        match notice.outcome {
+        match result.outcome {
             Ok(cell) => {
-                child.phase = Phase::Running(cell.clone());
-                match self.early_ends.iter().position(|(ended, _)| *ended == cell) {
+                child.phase = ChildPhase::Running(cell.clone());
+                match self.early_exits.iter().position(|(ended, _)| *ended == cell) {
                     Some(at) => {
-                        let reason = self.early_ends.remove(at).map(|(_, reason)| reason);
-                        self.exited(&notice.child, reason.unwrap_or_default())
+                        let reason = self.early_exits.remove(at).map(|(_, reason)| reason);
+                        self.on_exit(&result.child, reason.unwrap_or_default())
                     }
                     None => Ok(()),
                 }
             }
-            Err(refused) => self.exited(&notice.child, start_reason(&refused)),
+            Err(error) => self.on_exit(&result.child, start_reason(&error)),
         }
     }
 
@@ -273,54 +273,54 @@ impl Children {
             | SupervisionEvent::PidLifecycleEvent(_) => return Ok(()),
         };
         let ended = self.children.iter().find(|(_, child)| match &child.phase {
-            Phase::Running(running) | Phase::Leaving(running, _) => running == cell,
-            Phase::Starting(_) => false,
+            ChildPhase::Running(running) | ChildPhase::Stopping(running, _) => running == cell,
+            ChildPhase::Starting(_) => false,
         });
         let Some((name, child)) = ended.map(|(name, child)| (Arc::clone(name), child)) else {
-            if self.early_ends.len() == EARLY_ENDS_MAX {
-                self.early_ends.pop_front();
+            if self.early_exits.len() == EARLY_EXITS_MAX {
+                self.early_exits.pop_front();
             }
-            self.early_ends.push_back((cell.clone(), reason));
+            self.early_exits.push_back((cell.clone(), reason));
             return Ok(());
         };
-        if matches!(child.phase, Phase::Leaving(..)) {
-            self.left(&name, &reason);
+        if matches!(child.phase, ChildPhase::Stopping(..)) {
+            self.on_stopped(&name, &reason);
             return Ok(());
         }
-        self.exited(&name, reason)
+        self.on_exit(&name, reason)
     }
 
-    fn left(&mut self, name: &Arc<str>, reason: &str) {
+    fn on_stopped(&mut self, name: &Arc<str>, reason: &str) {
         let Some(child) = self.children.remove(name) else { return };
-        child.spec.record.failed(reason, ActorState::Stopped);
+        child.spec.record.record_exit(reason, ActorState::Stopped);
         match child.phase {
-            Phase::Leaving(_, Some(next)) => self.add(next),
-            Phase::Leaving(_, None) | Phase::Starting(_) | Phase::Running(_) => {}
+            ChildPhase::Stopping(_, Some(next)) => self.add(next),
+            ChildPhase::Stopping(_, None) | ChildPhase::Starting(_) | ChildPhase::Running(_) => {}
         }
     }
 
-    fn exited(&mut self, name: &Arc<str>, reason: String) -> Result<(), ActorError> {
+    fn on_exit(&mut self, name: &Arc<str>, reason: String) -> Result<(), ActorError> {
         let Some(mut child) = self.children.remove(name) else { return Ok(()) };
         let record = Arc::clone(&child.spec.record);
         let decision = if record.is_renewed() {
-            Decision::RestartAfter(Duration::ZERO)
+            RestartDecision::RestartAfter(Duration::ZERO)
         } else {
             child.budget.on_exit(Instant::now())
         };
-        record.charged(&child.budget);
+        record.set_budget(&child.budget);
         let wait = match decision {
-            Decision::RestartAfter(Duration::ZERO) => {
+            RestartDecision::RestartAfter(Duration::ZERO) => {
                 tracing::info!(actor = %name, %reason, "restarting actor at its own request");
-                record.failed(&reason, ActorState::BackingOff);
+                record.record_exit(&reason, ActorState::BackingOff);
                 Duration::ZERO
             }
-            Decision::RestartAfter(wait) => {
+            RestartDecision::RestartAfter(wait) => {
                 tracing::warn!(name: "actor_restarted", actor = %name, error = %reason, wait = ?wait, "actor failed; restarting it");
-                record.failed(&reason, ActorState::BackingOff);
+                record.record_exit(&reason, ActorState::BackingOff);
                 wait
             }
-            Decision::GiveUp => {
-                record.failed(&reason, ActorState::Down);
+            RestartDecision::GiveUp => {
+                record.record_exit(&reason, ActorState::Down);
                 match child.spec.restart.after_budget {
                     GiveUp::StopParent => {
                         tracing::error!(actor = %name, error = %reason, "actor exhausted its restart budget; stopping its parent");
@@ -334,17 +334,17 @@ impl Children {
             }
         };
         child.attempt = self.attempts;
-        child.phase = Phase::Starting(self.begin(&child.spec, wait));
+        child.phase = ChildPhase::Starting(self.spawn_start(&child.spec, wait));
         self.attempts += 1;
         self.children.insert(Arc::clone(name), child);
         Ok(())
     }
 }
 
-fn start_reason(refused: &SpawnErr) -> String {
-    match refused {
+fn start_reason(error: &SpawnErr) -> String {
+    match error {
         SpawnErr::StartupFailed(reason) => reason.to_string(),
-        SpawnErr::ActorAlreadyStarted | SpawnErr::ActorAlreadyRegistered(_) => refused.to_string(),
+        SpawnErr::ActorAlreadyStarted | SpawnErr::ActorAlreadyRegistered(_) => error.to_string(),
     }
 }
 
@@ -368,7 +368,7 @@ impl Actor for SupervisorActor {
     type Arguments = Vec<ChildSpec>;
     type State = Children;
 
-    async fn pre_start(&self, myself: &Own<SupervisorMessage>, specs: Vec<ChildSpec>) -> Result<Children, ActorError> {
+    async fn pre_start(&self, myself: &SelfRef<SupervisorMessage>, specs: Vec<ChildSpec>) -> Result<Children, ActorError> {
         let mut children = Children::new(myself);
         for spec in specs {
             children.start(spec).await?;
@@ -378,7 +378,7 @@ impl Actor for SupervisorActor {
 
     async fn handle(
         &self,
-        _: &Own<SupervisorMessage>,
+        _: &SelfRef<SupervisorMessage>,
         message: SupervisorMessage,
         children: &mut Children,
     ) -> Result<(), ActorError> {

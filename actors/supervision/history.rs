@@ -49,7 +49,7 @@ fn newest(events: &VecDeque<Event>) -> u64 {
 
 impl History {
     /// Adds an event; `now` is in nanoseconds since the Unix epoch.
-    pub(super) fn note(&self, now: i64, actor: &str, kind: EventKind, text: &str) {
+    pub(super) fn record(&self, now: i64, actor: &str, kind: EventKind, text: &str) {
         let (actor, text) = (actor.to_owned(), text.chars().take(limits::HISTORY_REASON_MAX).collect());
         self.0.send_modify(|events| {
             events.push_back(Event { number: newest(events) + 1, at_ms: now / 1_000_000, actor, kind, text });
@@ -70,7 +70,7 @@ impl History {
     }
 
     /// Waits until there is an event after event `number`.
-    pub async fn passes(&self, number: u64) {
+    pub async fn wait_for_event_after(&self, number: u64) {
         // The sender is `self`, so the channel stays open.
         drop(self.0.subscribe().wait_for(|events| newest(events) > number).await);
     }
@@ -82,13 +82,13 @@ mod tests {
 
     #[test]
     fn the_oldest_events_are_dropped_and_numbering_continues() {
-        let (history, most) = (History::default(), limits::HISTORY_EVENTS_MAX as u64);
-        for _ in 0..most + 2 {
-            history.note(0, "placer", EventKind::Failed, &"ü".repeat(2 * limits::HISTORY_REASON_MAX));
+        let (history, max_events) = (History::default(), limits::HISTORY_EVENTS_MAX as u64);
+        for _ in 0..max_events + 2 {
+            history.record(0, "placer", EventKind::Failed, &"ü".repeat(2 * limits::HISTORY_REASON_MAX));
         }
         let events = history.after(0);
-        assert_eq!((events.len() as u64, events[0].number, history.newest()), (most, 3, most + 2));
+        assert_eq!((events.len() as u64, events[0].number, history.newest()), (max_events, 3, max_events + 2));
         assert_eq!(events[0].text.chars().count(), limits::HISTORY_REASON_MAX);
-        assert_eq!(history.after(most + 1).len(), 1);
+        assert_eq!(history.after(max_events + 1).len(), 1);
     }
 }

@@ -33,7 +33,7 @@ mod tests {
     fn every_registered_actor_is_exported() {
         let registry = Metrics::default();
         let tree = test_tree(false);
-        let _: Address<()> = tree.seat("ingest", None);
+        let _: Address<()> = tree.register("ingest", None);
         register(&registry, &tree);
         assert_scraped(
             &registry,

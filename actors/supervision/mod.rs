@@ -3,9 +3,9 @@
 //! This module adds the conventions for all actors on top of ractor, which runs the mailboxes and catches panics:
 //! - [`Actor`] is the trait that each actor implements. A wrapper counts its messages, updates its record in the tree and can inject a
 //!   panic.
-//! - [`Address`] is an actor's stable address. It survives restarts, and a cast returns the message if the actor is not running. [`Own`]
+//! - [`Address`] is an actor's stable address. It survives restarts, and a cast returns the message if the actor is not running. [`SelfRef`]
 //!   refers to one incarnation, so timers and completions of an earlier incarnation never reach a later one.
-//! - [`Children`] restarts children one-for-one within a [`Restart`] policy, which is plain data and is shown in the tree.
+//! - [`Children`] restarts children one-for-one within a [`RestartPolicy`] policy, which is plain data and is shown in the tree.
 //!
 //! ractor's own supervision is not enough: its default supervisor stops when a child exits, its mailboxes do not report their length, and
 //! its registry needs names that are unique per process, while a simulation runs several nodes in one process.
@@ -19,16 +19,16 @@ mod history;
 pub mod metrics;
 mod record;
 mod root;
-mod seat;
+mod address;
 #[cfg(test)]
 pub(crate) mod tests;
 mod tree;
 
 pub use actor::{Actor, ActorError};
-pub use budget::{Budget, Decision, GiveUp, Restart};
+pub use budget::{RestartBudget, RestartDecision, GiveUp, RestartPolicy};
 pub use children::{ChildSpec, Children, SupervisorActor, SupervisorMessage};
 pub use history::{Event, EventKind, History};
 pub use record::{ActorRecord, ActorRow};
-pub use root::{Outcome, Root, spawn_root};
-pub use seat::{Address, Own, Undelivered};
+pub use root::{RootExit, Root, spawn_root};
+pub use address::{Address, SelfRef, Undelivered};
 pub use tree::{CrashRefused, ROOT, TreeHandle, TreeIdentity};

@@ -10,26 +10,26 @@ use millpond_api::tree::{ActorReport, ActorState};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::budget::{Budget, BudgetRow, Restart};
+use super::budget::{RestartBudget, BudgetRow, RestartPolicy};
 use super::history::{EventKind, History};
 use crate::clock::Clock;
-use crate::moment;
+use crate::timestamp;
 
-pub(super) fn held<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock_unpoisoned<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // Critical sections never leave partial updates, so a poisoned lock is safe to use.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The message counts of one incarnation.
 #[derive(Debug, Default)]
-pub(crate) struct Counters {
+pub(crate) struct MailboxCounters {
     /// Messages put into the mailbox.
     pub(crate) sent: AtomicU64,
     /// Messages taken out of the mailbox.
     pub(crate) handled: AtomicU64,
 }
 
-impl Counters {
+impl MailboxCounters {
     fn depth(&self) -> u64 {
         // With this read order, a concurrent message makes the depth too high by one, never negative.
         let handled = self.handled.load(Ordering::Relaxed);
@@ -43,7 +43,7 @@ pub struct ActorRecord {
     pub(super) parent: Option<Arc<str>>,
     clock: Arc<dyn Clock>,
     history: History,
-    life: Mutex<Life>,
+    status: Mutex<ActorStatus>,
 }
 
 /// An actor's status as sent to watchers of the tree. It omits elapsed times and the count of handled messages, so an idle actor's row does
@@ -60,15 +60,15 @@ pub struct ActorRow<'r> {
     details: &'r BTreeMap<&'static str, String>,
 }
 
-struct Life {
+struct ActorStatus {
     state: ActorState,
     since: i64,
     incarnation: Incarnation,
     last_exit: Option<(String, i64)>,
-    budget: Option<Budget>,
+    budget: Option<RestartBudget>,
     /// The time of the last failure. Cleared once the actor is running again.
-    fell: Option<i64>,
-    counters: Arc<Counters>,
+    failed_at: Option<i64>,
+    counters: Arc<MailboxCounters>,
     handled_before: u64,
     details: BTreeMap<&'static str, String>,
     /// The incarnation that requested its own restart.
@@ -83,19 +83,19 @@ impl fmt::Debug for ActorRecord {
 
 impl ActorRecord {
     pub(super) fn new(name: Arc<str>, parent: Option<Arc<str>>, clock: Arc<dyn Clock>, history: History) -> Self {
-        let life = Life {
+        let status = ActorStatus {
             state: ActorState::Stopped,
             since: clock.now(),
             incarnation: Incarnation(0),
             last_exit: None,
             budget: None,
-            fell: None,
+            failed_at: None,
             counters: Arc::default(),
             handled_before: 0,
             details: BTreeMap::new(),
             renewed: None,
         };
-        Self { name, parent, clock, history, life: Mutex::new(life) }
+        Self { name, parent, clock, history, status: Mutex::new(status) }
     }
 
     /// Returns the actor's name, which is unique within the node: `log-writer`, `shard-3/replica`.
@@ -104,141 +104,141 @@ impl ActorRecord {
     }
 
     pub fn state(&self) -> ActorState {
-        held(&self.life).state
+        lock_unpoisoned(&self.status).state
     }
 
     /// Returns the number of messages handled by all incarnations.
     pub fn handled(&self) -> u64 {
-        let life = held(&self.life);
-        life.handled_before + life.counters.handled.load(Ordering::Relaxed)
+        let status = lock_unpoisoned(&self.status);
+        status.handled_before + status.counters.handled.load(Ordering::Relaxed)
     }
 
     pub fn restarts(&self) -> u64 {
-        held(&self.life).incarnation.0.saturating_sub(1)
+        lock_unpoisoned(&self.status).incarnation.0.saturating_sub(1)
     }
 
     /// Returns the number of messages in the mailbox.
     pub fn depth(&self) -> u64 {
-        held(&self.life).counters.depth()
+        lock_unpoisoned(&self.status).counters.depth()
     }
 
     /// Sets a detail that the tree shows for the current incarnation.
     pub fn detail(&self, name: &'static str, value: impl fmt::Display) {
         let value = value.to_string();
-        held(&self.life).details.insert(name, value);
+        lock_unpoisoned(&self.status).details.insert(name, value);
     }
 
-    pub(crate) fn supervised(&self, restart: Restart) {
-        held(&self.life).budget = Some(Budget::new(restart));
+    pub(crate) fn set_policy(&self, restart: RestartPolicy) {
+        lock_unpoisoned(&self.status).budget = Some(RestartBudget::new(restart));
     }
 
     /// Updates the restart budget that the tree shows.
-    pub(super) fn charged(&self, budget: &Budget) {
-        held(&self.life).budget = Some(budget.clone());
+    pub(super) fn set_budget(&self, budget: &RestartBudget) {
+        lock_unpoisoned(&self.status).budget = Some(budget.clone());
     }
 
     /// Adds an event for this actor to the node's history.
-    pub(super) fn note(&self, kind: EventKind, text: &str) {
-        self.history.note(self.clock.now(), &self.name, kind, text);
+    pub(super) fn record_event(&self, kind: EventKind, text: &str) {
+        self.history.record(self.clock.now(), &self.name, kind, text);
     }
 
-    pub(crate) fn begin(&self) -> (Incarnation, Arc<Counters>) {
+    pub(crate) fn begin_incarnation(&self) -> (Incarnation, Arc<MailboxCounters>) {
         let now = self.clock.now();
-        let mut life = held(&self.life);
-        life.incarnation.0 += 1;
-        life.handled_before += life.counters.handled.load(Ordering::Relaxed);
-        life.counters = Arc::default();
-        life.details.clear();
-        life.enter(ActorState::Starting, now);
-        (life.incarnation, Arc::clone(&life.counters))
+        let mut status = lock_unpoisoned(&self.status);
+        status.incarnation.0 += 1;
+        status.handled_before += status.counters.handled.load(Ordering::Relaxed);
+        status.counters = Arc::default();
+        status.details.clear();
+        status.enter(ActorState::Starting, now);
+        (status.incarnation, Arc::clone(&status.counters))
     }
 
     pub(crate) fn renew(&self, incarnation: Incarnation) {
-        held(&self.life).renewed = Some(incarnation);
+        lock_unpoisoned(&self.status).renewed = Some(incarnation);
     }
 
     /// Returns whether the latest incarnation requested its own restart.
     pub(crate) fn is_renewed(&self) -> bool {
-        let life = held(&self.life);
-        life.renewed == Some(life.incarnation)
+        let status = lock_unpoisoned(&self.status);
+        status.renewed == Some(status.incarnation)
     }
 
-    pub(crate) fn running(&self, incarnation: Incarnation) {
+    pub(crate) fn mark_running(&self, incarnation: Incarnation) {
         let now = self.clock.now();
-        let mut life = held(&self.life);
-        if life.incarnation == incarnation {
-            life.enter(ActorState::Running, now);
-            if let Some(fell) = life.fell.take() {
-                self.note(EventKind::Back, &format!("after {} ms", now.saturating_sub(fell).max(0) / 1_000_000));
+        let mut status = lock_unpoisoned(&self.status);
+        if status.incarnation == incarnation {
+            status.enter(ActorState::Running, now);
+            if let Some(failed_at) = status.failed_at.take() {
+                self.record_event(EventKind::Back, &format!("after {} ms", now.saturating_sub(failed_at).max(0) / 1_000_000));
             }
         }
     }
 
     /// Records an exit as seen by the actor itself. The state set by the supervisor wins, whichever is recorded first.
-    pub(crate) fn ended(&self, incarnation: Incarnation) {
+    pub(crate) fn mark_stopped(&self, incarnation: Incarnation) {
         let now = self.clock.now();
-        let mut life = held(&self.life);
-        if life.incarnation == incarnation && matches!(life.state, ActorState::Starting | ActorState::Running) {
-            life.enter(ActorState::Stopped, now);
+        let mut status = lock_unpoisoned(&self.status);
+        if status.incarnation == incarnation && matches!(status.state, ActorState::Starting | ActorState::Running) {
+            status.enter(ActorState::Stopped, now);
         }
     }
 
     /// Records an exit as seen by the supervisor.
-    pub(crate) fn failed(&self, reason: &str, state: ActorState) {
+    pub(crate) fn record_exit(&self, reason: &str, state: ActorState) {
         let now = self.clock.now();
-        let mut life = held(&self.life);
-        life.last_exit = Some((reason.to_owned(), now));
-        life.enter(state, now);
+        let mut status = lock_unpoisoned(&self.status);
+        status.last_exit = Some((reason.to_owned(), now));
+        status.enter(state, now);
         let kind = match state {
-            ActorState::BackingOff if life.renewed == Some(life.incarnation) => Some(EventKind::Renewed),
+            ActorState::BackingOff if status.renewed == Some(status.incarnation) => Some(EventKind::Renewed),
             ActorState::BackingOff => Some(EventKind::Failed),
             ActorState::Down => Some(EventKind::Down),
             ActorState::Starting | ActorState::Running | ActorState::Stopped => None,
         };
-        life.fell = kind.filter(|kind| *kind != EventKind::Renewed).map(|_| now);
+        status.failed_at = kind.filter(|kind| *kind != EventKind::Renewed).map(|_| now);
         if let Some(kind) = kind {
-            self.note(kind, reason);
+            self.record_event(kind, reason);
         }
     }
 
     /// Calls `show` with the actor's row, unless the actor has never started.
     pub(super) fn row(&self, now: Instant, show: impl FnOnce(&ActorRow<'_>)) {
-        let life = held(&self.life);
-        let Some(restarts) = life.incarnation.0.checked_sub(1) else { return };
+        let status = lock_unpoisoned(&self.status);
+        let Some(restarts) = status.incarnation.0.checked_sub(1) else { return };
         show(&ActorRow {
             parent: self.parent.as_deref(),
-            state: life.state,
-            since_ms: life.since / 1_000_000,
+            state: status.state,
+            since_ms: status.since / 1_000_000,
             restarts,
-            last_reason: life.last_exit.as_ref().map(|(reason, _)| reason.as_str()),
-            mailbox: life.mailbox(),
-            budget: life.budget.as_ref().map(|budget| budget.row(now)),
-            details: &life.details,
+            last_reason: status.last_exit.as_ref().map(|(reason, _)| reason.as_str()),
+            mailbox: status.mailbox(),
+            budget: status.budget.as_ref().map(|budget| budget.row(now)),
+            details: &status.details,
         });
     }
 
     pub(super) fn report(&self, now: i64) -> ActorReport {
-        let life = held(&self.life);
+        let status = lock_unpoisoned(&self.status);
         ActorReport {
             name: self.name.to_string(),
             kind: kind(&self.name).to_owned(),
             parent: self.parent.as_deref().map(str::to_owned),
-            state: life.state,
-            since: moment::format(life.since),
-            seconds: seconds_between(life.since, now),
-            restarts: life.incarnation.0.saturating_sub(1),
-            last_reason: life.last_exit.as_ref().map(|(reason, _)| reason.clone()),
-            last_exit: life.last_exit.as_ref().map(|(_, at)| moment::format(*at)),
-            mailbox: life.mailbox(),
-            handled: life.handled_before + life.counters.handled.load(Ordering::Relaxed),
-            restart: life.budget.as_ref().map(|budget| budget.restart().to_string()),
-            details: life.details.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect(),
+            state: status.state,
+            since: timestamp::format(status.since),
+            seconds: seconds_between(status.since, now),
+            restarts: status.incarnation.0.saturating_sub(1),
+            last_reason: status.last_exit.as_ref().map(|(reason, _)| reason.clone()),
+            last_exit: status.last_exit.as_ref().map(|(_, at)| timestamp::format(*at)),
+            mailbox: status.mailbox(),
+            handled: status.handled_before + status.counters.handled.load(Ordering::Relaxed),
+            restart: status.budget.as_ref().map(|budget| budget.policy().to_string()),
+            details: status.details.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect(),
             children: Vec::new(),
         }
     }
 }
 
-impl Life {
+impl ActorStatus {
     fn mailbox(&self) -> u64 {
         if self.state == ActorState::Stopped { 0 } else { self.counters.depth() }
     }

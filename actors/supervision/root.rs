@@ -6,13 +6,13 @@ use millpond_api::tree::ActorState;
 use ractor::{ActorCell, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::sync::oneshot;
 
-use super::actor::{Actor, ActorError, Shell};
+use super::actor::{Actor, ActorError, ActorWrapper};
 use super::record::ActorRecord;
-use super::seat::Address;
+use super::address::Address;
 
 /// The way that a root actor exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum RootExit {
     Stopped,
     Failed(String),
 }
@@ -21,7 +21,7 @@ pub enum Outcome {
 #[derive(Debug)]
 pub struct Root {
     cell: ActorCell,
-    outcome: oneshot::Receiver<Outcome>,
+    outcome: oneshot::Receiver<RootExit>,
 }
 
 impl Root {
@@ -36,10 +36,10 @@ impl Root {
     }
 
     /// Waits for the root to exit.
-    pub async fn outcome(&mut self) -> Outcome {
+    pub async fn outcome(&mut self) -> RootExit {
         (&mut self.outcome)
             .await
-            .unwrap_or_else(|_| Outcome::Failed("the root's monitor stopped unexpectedly".to_owned()))
+            .unwrap_or_else(|_| RootExit::Failed("the root's monitor stopped unexpectedly".to_owned()))
     }
 }
 
@@ -51,13 +51,13 @@ pub async fn spawn_root<A: Actor>(
 ) -> Result<Root, ActorError> {
     let record = Arc::clone(address.record());
     let (end, outcome) = oneshot::channel();
-    let watch = Watch { record: Arc::clone(&record) };
+    let watch = RootMonitor { record: Arc::clone(&record) };
     let (watch, _ends) = ractor::Actor::spawn(None, watch, end).await?;
-    match Shell::spawn(actor, Arc::clone(address.seat()), arguments, watch.get_cell()).await {
+    match ActorWrapper::spawn(actor, Arc::clone(address.slot()), arguments, watch.get_cell()).await {
         Ok(cell) => Ok(Root { cell, outcome }),
         Err(error) => {
             watch.stop(None);
-            record.failed(&error.to_string(), ActorState::Stopped);
+            record.record_exit(&error.to_string(), ActorState::Stopped);
             match error {
                 ractor::SpawnErr::StartupFailed(reason) => Err(reason),
                 ractor::SpawnErr::ActorAlreadyStarted | ractor::SpawnErr::ActorAlreadyRegistered(_) => {
@@ -69,7 +69,7 @@ pub async fn spawn_root<A: Actor>(
 }
 
 /// Monitors the root for its exit. It supervises nothing else, sends no messages and is never restarted.
-struct Watch {
+struct RootMonitor {
     record: Arc<ActorRecord>,
 }
 
@@ -77,15 +77,15 @@ struct NoMessage;
 
 impl ractor::Message for NoMessage {}
 
-impl ractor::Actor for Watch {
+impl ractor::Actor for RootMonitor {
     type Msg = NoMessage;
-    type State = Option<oneshot::Sender<Outcome>>;
-    type Arguments = oneshot::Sender<Outcome>;
+    type State = Option<oneshot::Sender<RootExit>>;
+    type Arguments = oneshot::Sender<RootExit>;
 
     async fn pre_start(
         &self,
         _: ActorRef<NoMessage>,
-        end: oneshot::Sender<Outcome>,
+        end: oneshot::Sender<RootExit>,
     ) -> Result<Self::State, ActorProcessingErr> {
         Ok(Some(end))
     }
@@ -97,14 +97,14 @@ impl ractor::Actor for Watch {
         end: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
         let outcome = match &event {
-            SupervisionEvent::ActorFailed(_, error) => Outcome::Failed(error.to_string()),
-            SupervisionEvent::ActorTerminated(..) => Outcome::Stopped,
+            SupervisionEvent::ActorFailed(_, error) => RootExit::Failed(error.to_string()),
+            SupervisionEvent::ActorTerminated(..) => RootExit::Stopped,
             SupervisionEvent::ActorStarted(_)
             | SupervisionEvent::ProcessGroupChanged(_)
             | SupervisionEvent::PidLifecycleEvent(_) => return Ok(()),
         };
-        if let Outcome::Failed(reason) = &outcome {
-            self.record.failed(reason, ActorState::Down);
+        if let RootExit::Failed(reason) = &outcome {
+            self.record.record_exit(reason, ActorState::Down);
         }
         if let Some(end) = end.take() {
             // If the receiver is gone, the process is already exiting.

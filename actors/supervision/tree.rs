@@ -9,22 +9,22 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
-use millpond::id::{Boot, NodeId};
+use millpond::id::{BootId, NodeId};
 use millpond_api::tree::{ActorReport, ActorState, TreeReport};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::history::History;
-use super::record::{ActorRecord, ActorRow, held, seconds_between};
-use super::seat::{Address, Seat};
+use super::record::{ActorRecord, ActorRow, lock_unpoisoned, seconds_between};
+use super::address::{Address, ActorSlot};
 use crate::clock::Clock;
-use crate::moment;
+use crate::timestamp;
 
 /// The name of the root actor.
 pub const ROOT: &str = "node";
 
 /// The maximum number of suggestions for an unknown actor name.
-const NEAR_NAMES_MAX: usize = 5;
+const SUGGESTIONS_MAX: usize = 5;
 
 type CrashSwitch = Box<dyn Fn() -> bool + Send + Sync>;
 
@@ -35,7 +35,7 @@ pub struct TreeIdentity {
     /// The node's human-readable name.
     pub name: String,
     /// Identifies this run of the process.
-    pub boot: Boot,
+    pub boot: BootId,
 }
 
 /// The registry of a node's actors. Cheap to clone; clones share the same tree.
@@ -48,19 +48,19 @@ struct Tree {
     crash_allowed: bool,
     started: i64,
     history: History,
-    entries: Mutex<Entries>,
+    entries: Mutex<TreeEntries>,
 }
 
 #[derive(Default)]
-struct Entries {
-    by_name: BTreeMap<Arc<str>, Entry>,
+struct TreeEntries {
+    by_name: BTreeMap<Arc<str>, TreeEntry>,
     registered: u64,
 }
 
 /// A registered actor: its record, its type-erased slot and its crash trigger.
-struct Entry {
+struct TreeEntry {
     record: Arc<ActorRecord>,
-    seat: Option<Arc<dyn Any + Send + Sync>>,
+    slot: Option<Arc<dyn Any + Send + Sync>>,
     crash: Option<CrashSwitch>,
     order: u64,
 }
@@ -77,7 +77,7 @@ pub enum CrashRefused {
     /// The node was started without fault injection.
     #[error("fault injection is off: start the node with `--fault-injection` or set `fault_injection = true`")]
     NotAllowed,
-    #[error("no actor is named `{name}`{}", near_names(near))]
+    #[error("no actor is named `{name}`{}", format_suggestions(near))]
     Unknown {
         name: String,
         /// Similar names.
@@ -87,7 +87,7 @@ pub enum CrashRefused {
     NotRunning { name: String, state: ActorState },
 }
 
-fn near_names(near: &[String]) -> String {
+fn format_suggestions(near: &[String]) -> String {
     if near.is_empty() { String::new() } else { format!("; did you mean {}?", near.join(", ")) }
 }
 
@@ -111,22 +111,22 @@ impl TreeHandle {
     ///
     /// # Panics
     /// Panics if the name is registered with a different message type.
-    pub fn seat<M: Send + 'static>(&self, name: &str, parent: Option<&str>) -> Address<M> {
-        let mut entries = held(&self.0.entries);
+    pub fn register<M: Send + 'static>(&self, name: &str, parent: Option<&str>) -> Address<M> {
+        let mut entries = lock_unpoisoned(&self.0.entries);
         if let Some(entry) = entries.by_name.get(name) {
-            let seat = entry.seat.clone().and_then(|seat| seat.downcast().ok());
-            return Address::new(seat.unwrap_or_else(|| panic!("{name} is registered with a different message type")));
+            let slot = entry.slot.clone().and_then(|slot| slot.downcast().ok());
+            return Address::new(slot.unwrap_or_else(|| panic!("{name} is registered with a different message type")));
         }
         let record = Arc::new(self.record(name, parent));
-        let address = Address::new(Arc::new(Seat::<M>::new(Arc::clone(&record))));
-        let (seat, crash) = address.erased();
-        entries.insert(record, Some(seat), Some(Box::new(crash)));
+        let address = Address::new(Arc::new(ActorSlot::<M>::new(Arc::clone(&record))));
+        let (slot, crash) = address.erased();
+        entries.insert(record, Some(slot), Some(Box::new(crash)));
         address
     }
 
     /// Returns the record of a plain ractor actor, which has no [`Address`], registering it on first use.
-    pub fn plain(&self, name: &str, parent: Option<&str>) -> Arc<ActorRecord> {
-        let mut entries = held(&self.0.entries);
+    pub fn register_plain(&self, name: &str, parent: Option<&str>) -> Arc<ActorRecord> {
+        let mut entries = lock_unpoisoned(&self.0.entries);
         if let Some(entry) = entries.by_name.get(name) {
             return Arc::clone(&entry.record);
         }
@@ -140,8 +140,8 @@ impl TreeHandle {
     }
 
     /// Unregisters a permanently stopped actor and its descendants.
-    pub fn forget(&self, name: &str) {
-        let mut entries = held(&self.0.entries);
+    pub fn unregister(&self, name: &str) {
+        let mut entries = lock_unpoisoned(&self.0.entries);
         let mut gone = vec![Arc::<str>::from(name)];
         while let Some(name) = gone.pop() {
             entries.by_name.remove(&name);
@@ -155,7 +155,7 @@ impl TreeHandle {
         if !self.0.crash_allowed {
             return Err(CrashRefused::NotAllowed);
         }
-        let entries = held(&self.0.entries);
+        let entries = lock_unpoisoned(&self.0.entries);
         let Some(entry) = entries.by_name.get(name) else {
             let near = near(name, entries.by_name.keys().map(|name| &**name));
             return Err(CrashRefused::Unknown { name: name.to_owned(), near });
@@ -173,8 +173,8 @@ impl TreeHandle {
 
     /// Returns the records in registration order.
     pub fn records(&self) -> Vec<Arc<ActorRecord>> {
-        let entries = held(&self.0.entries);
-        let mut ordered: Vec<&Entry> = entries.by_name.values().collect();
+        let entries = lock_unpoisoned(&self.0.entries);
+        let mut ordered: Vec<&TreeEntry> = entries.by_name.values().collect();
         ordered.sort_by_key(|entry| entry.order);
         ordered.into_iter().map(|entry| Arc::clone(&entry.record)).collect()
     }
@@ -185,7 +185,7 @@ impl TreeHandle {
 
     /// Calls `show` with the name and row of each actor that has ever started. `show` must not access the tree.
     pub fn rows(&self, now: Instant, mut show: impl FnMut(&str, &ActorRow<'_>)) {
-        for (name, entry) in &held(&self.0.entries).by_name {
+        for (name, entry) in &lock_unpoisoned(&self.0.entries).by_name {
             entry.record.row(now, |row| show(name, row));
         }
     }
@@ -199,36 +199,36 @@ impl TreeHandle {
             below.entry(report.parent.clone()).or_default().push(report);
         }
         let mut actors = below.remove(&None).unwrap_or_default();
-        actors.iter_mut().for_each(|actor| adopt(actor, &mut below));
+        actors.iter_mut().for_each(|actor| attach_children(actor, &mut below));
         // An actor whose parent is not registered is shown at the top level, provided that it has been started.
         actors.extend(below.into_values().flatten().filter(|actor| actor.restart.is_some()));
         TreeReport {
             node: self.0.identity.node,
             name: self.0.identity.name.clone(),
             boot: self.0.identity.boot,
-            started: moment::format(self.0.started),
+            started: timestamp::format(self.0.started),
             seconds: seconds_between(self.0.started, now),
             actors,
         }
     }
 }
 
-impl Entries {
+impl TreeEntries {
     fn insert(
         &mut self,
         record: Arc<ActorRecord>,
-        seat: Option<Arc<dyn Any + Send + Sync>>,
+        slot: Option<Arc<dyn Any + Send + Sync>>,
         crash: Option<CrashSwitch>,
     ) {
         let name = Arc::clone(&record.name);
-        self.by_name.insert(name, Entry { record, seat, crash, order: self.registered });
+        self.by_name.insert(name, TreeEntry { record, slot, crash, order: self.registered });
         self.registered += 1;
     }
 }
 
-fn adopt(actor: &mut ActorReport, below: &mut BTreeMap<Option<String>, Vec<ActorReport>>) {
+fn attach_children(actor: &mut ActorReport, below: &mut BTreeMap<Option<String>, Vec<ActorReport>>) {
     actor.children = below.remove(&Some(actor.name.clone())).unwrap_or_default();
-    actor.children.iter_mut().for_each(|child| adopt(child, below));
+    actor.children.iter_mut().for_each(|child| attach_children(child, below));
 }
 
 /// Returns suggestions for a mistyped name: the names that contain it, or else those with the longest common prefix.
@@ -239,7 +239,7 @@ fn near<'n>(name: &str, names: impl Iterator<Item = &'n str> + Clone) -> Vec<Str
         let longest = names.clone().map(common).max().unwrap_or(0);
         found = names.filter(|other| longest > 1 && common(other) == longest).collect();
     }
-    found.into_iter().take(NEAR_NAMES_MAX).map(str::to_owned).collect()
+    found.into_iter().take(SUGGESTIONS_MAX).map(str::to_owned).collect()
 }
 
 #[cfg(test)]
@@ -247,28 +247,28 @@ mod tests {
     use super::*;
 
     #[derive(Debug)]
-    struct Still(i64);
+    struct FixedClock(i64);
 
-    impl Clock for Still {
+    impl Clock for FixedClock {
         fn now(&self) -> i64 {
             self.0
         }
     }
 
     fn tree(crash_allowed: bool) -> TreeHandle {
-        let identity = TreeIdentity { node: NodeId(1), name: "node-1".to_owned(), boot: Boot(7) };
-        TreeHandle::new(identity, Arc::new(Still(1_700_000_000_123_456_789)), crash_allowed)
+        let identity = TreeIdentity { node: NodeId(1), name: "node-1".to_owned(), boot: BootId(7) };
+        TreeHandle::new(identity, Arc::new(FixedClock(1_700_000_000_123_456_789)), crash_allowed)
     }
 
     #[test]
     fn children_are_nested_in_the_order_of_registration() {
         let tree = tree(false);
-        let _: Address<()> = tree.seat("node", None);
-        let _: Address<()> = tree.seat("shards", Some("node"));
+        let _: Address<()> = tree.register("node", None);
+        let _: Address<()> = tree.register("shards", Some("node"));
         for shard in [10, 2] {
-            let _: Address<()> = tree.seat(&format!("shard-{shard}"), Some("shards"));
+            let _: Address<()> = tree.register(&format!("shard-{shard}"), Some("shards"));
         }
-        tree.plain("gateway", Some("node"));
+        tree.register_plain("gateway", Some("node"));
         let report = tree.report();
         assert_eq!(report.actors.len(), 1);
         let names: Vec<&str> = report.actors[0].children[0].children.iter().map(|actor| actor.name.as_str()).collect();
@@ -281,18 +281,18 @@ mod tests {
     #[test]
     fn registering_a_name_twice_returns_the_same_address() {
         let tree = tree(false);
-        let first: Address<u8> = tree.seat("ingest", None);
-        let again: Address<u8> = tree.seat("ingest", None);
+        let first: Address<u8> = tree.register("ingest", None);
+        let again: Address<u8> = tree.register("ingest", None);
         assert!(Arc::ptr_eq(first.record(), again.record()));
     }
 
     #[test]
     fn unregistering_an_actor_removes_its_descendants() {
         let tree = tree(false);
-        let _: Address<()> = tree.seat("shards", None);
-        let _: Address<()> = tree.seat("shard-1", Some("shards"));
-        let _: Address<()> = tree.seat("shard-1/replica", Some("shard-1"));
-        tree.forget("shard-1");
+        let _: Address<()> = tree.register("shards", None);
+        let _: Address<()> = tree.register("shard-1", Some("shards"));
+        let _: Address<()> = tree.register("shard-1/replica", Some("shard-1"));
+        tree.unregister("shard-1");
         let names: Vec<String> = tree.records().iter().map(|record| record.name().to_string()).collect();
         assert_eq!(names, ["shards"]);
     }
@@ -301,8 +301,8 @@ mod tests {
     fn a_crash_is_refused_if_disabled_or_if_the_actor_is_unknown_or_not_running() {
         assert_eq!(tree(false).crash("node"), Err(CrashRefused::NotAllowed));
         let tree = tree(true);
-        let _: Address<()> = tree.seat("shard-1/replica", None);
-        let _: Address<()> = tree.seat("shard-2/replica", None);
+        let _: Address<()> = tree.register("shard-1/replica", None);
+        let _: Address<()> = tree.register("shard-2/replica", None);
         let unknown = tree.crash("shard-1/replca").unwrap_err();
         assert_eq!(
             unknown.to_string(),

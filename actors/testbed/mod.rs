@@ -1,6 +1,6 @@
 //! Helpers for the demo, the benchmarks and the black-box tests: local clusters, protocol encoders, and readers of cluster state.
 
-pub mod dialect;
+pub mod encoders;
 pub mod local;
 pub mod observe;
 pub mod ports;

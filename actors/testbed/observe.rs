@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use hyper::StatusCode;
-use millpond_client::http::{Client, LoadError};
+use millpond_client::http::{Client, ClientError};
 use serde::Deserialize;
 use thiserror::Error;
 
@@ -17,7 +17,7 @@ pub const PAGE_RECORDS: u64 = 20_000;
 #[derive(Debug, Error)]
 pub enum ObserveError {
     #[error(transparent)]
-    Load(#[from] LoadError),
+    Load(#[from] ClientError),
     /// The response has an error status.
     #[error("{url}: {status}: {text}")]
     Status { url: String, status: StatusCode, text: String },
@@ -66,14 +66,14 @@ pub struct RecordView<'a> {
 
 /// The replica to read from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum ReadSource {
     /// The leader, on whichever node it is.
     Leader,
     /// The replica on the node that receives the request.
     Local,
 }
 
-impl Source {
+impl ReadSource {
     fn as_str(self) -> &'static str {
         match self {
             Self::Leader => "leader",
@@ -83,11 +83,11 @@ impl Source {
 }
 
 async fn get(client: &Client, url: &str) -> Result<Bytes, ObserveError> {
-    let answer = client.get(url).await?;
-    if !answer.status.is_success() {
-        return Err(ObserveError::Status { url: url.to_owned(), status: answer.status, text: answer.text() });
+    let response = client.get(url).await?;
+    if !response.status.is_success() {
+        return Err(ObserveError::Status { url: url.to_owned(), status: response.status, text: response.text() });
     }
-    Ok(answer.body)
+    Ok(response.body)
 }
 
 /// Returns the shards as `node` sees them, sorted by number.
@@ -102,17 +102,17 @@ pub async fn shards(client: &Client, node: &str) -> Result<Vec<ShardView>, Obser
 
 /// Returns true if the node's `/ready` succeeds.
 pub async fn is_ready(client: &Client, node: &str) -> bool {
-    client.get(&format!("{node}/ready")).await.is_ok_and(|answer| answer.status.is_success())
+    client.get(&format!("{node}/ready")).await.is_ok_and(|response| response.status.is_success())
 }
 
-/// Reads a shard from offset `from` to its end, and passes each record to `see` in offset order. Returns the offset after the last record.
+/// Reads a shard from offset `from` to its end, and passes each record to `visit` in offset order. Returns the offset after the last record.
 pub async fn read_shard(
     client: &Client,
     node: &str,
     shard: u32,
     from: u64,
-    source: Source,
-    mut see: impl FnMut(RecordView<'_>),
+    source: ReadSource,
+    mut visit: impl FnMut(RecordView<'_>),
 ) -> Result<u64, ObserveError> {
     let mut next = from;
     loop {
@@ -124,7 +124,7 @@ pub async fn read_shard(
             let record: RecordView<'_> =
                 serde_json::from_slice(line).map_err(|source| ObserveError::Decode { url: url.clone(), source })?;
             next = next.max(record.offset + 1);
-            see(record);
+            visit(record);
         }
         if next == began {
             return Ok(next);

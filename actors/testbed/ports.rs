@@ -13,16 +13,16 @@ use millpond_client::http::Client;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::dialect::Dialect;
+use super::encoders::WireProtocol;
 use super::local::LocalCluster;
 
 /// The ingest addresses of a local cluster's nodes.
 #[derive(Clone, Debug)]
-pub struct Ports {
+pub struct IngestAddresses {
     urls: Vec<String>,
 }
 
-impl Ports {
+impl IngestAddresses {
     pub fn of(cluster: &LocalCluster) -> Self {
         Self { urls: cluster.urls() }
     }
@@ -39,21 +39,21 @@ impl Ports {
 
     /// Sends a body to a node, numbered from 1, and waits until it is stored. Syslog has no acknowledgement, so this waits for the node to
     /// close the connection.
-    pub async fn send(&self, client: &Client, dialect: Dialect, node: usize, body: Bytes) -> io::Result<()> {
-        let refused = |what: String| Err(io::Error::other(format!("{dialect:?}: {what}")));
-        let Some((path, media)) = dialect.route() else {
+    pub async fn send(&self, client: &Client, wire_protocol: WireProtocol, node: usize, body: Bytes) -> io::Result<()> {
+        let refused = |what: String| Err(io::Error::other(format!("{wire_protocol:?}: {what}")));
+        let Some((path, media)) = wire_protocol.route() else {
             let protocol =
-                if dialect == Dialect::Syslog { ListenerProtocol::Syslog } else { ListenerProtocol::Forward };
+                if wire_protocol == WireProtocol::Syslog { ListenerProtocol::Syslog } else { ListenerProtocol::Forward };
             let answer = exchange(&self.address(protocol, node), &body).await?;
-            return if answer.is_empty() && dialect == Dialect::Forward {
+            return if answer.is_empty() && wire_protocol == WireProtocol::Forward {
                 refused("no ack".to_owned())
             } else {
                 Ok(())
             };
         };
         let url = format!("{}{path}", self.urls[node - 1]);
-        if dialect == Dialect::OtlpGrpc {
-            return call(
+        if wire_protocol == WireProtocol::OtlpGrpc {
+            return grpc_call(
                 Request::post(url).header("content-type", media).body(Full::new(body)).map_err(io::Error::other)?,
             )
             .await;
@@ -74,20 +74,20 @@ pub async fn exchange(address: &str, bytes: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 /// Makes one gRPC call over HTTP/2 without TLS.
-async fn call(request: Request<Full<Bytes>>) -> io::Result<()> {
+async fn grpc_call(request: Request<Full<Bytes>>) -> io::Result<()> {
     let stream = TcpStream::connect(request.uri().authority().map_or("", |host| host.as_str())).await?;
     stream.set_nodelay(true)?;
     let called = async {
         let (mut sender, connection) =
             hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
         tokio::spawn(connection);
-        let (head, body) = sender.send_request(request).await?.into_parts();
-        hyper::Result::Ok(body.collect().await?.trailers().cloned().unwrap_or(head.headers))
+        let (header, body) = sender.send_request(request).await?.into_parts();
+        hyper::Result::Ok(body.collect().await?.trailers().cloned().unwrap_or(header.headers))
     };
-    let said = called.await.map_err(io::Error::other)?;
-    if said.get("grpc-status").is_some_and(|status| status == "0") {
+    let status_headers = called.await.map_err(io::Error::other)?;
+    if status_headers.get("grpc-status").is_some_and(|status| status == "0") {
         Ok(())
     } else {
-        Err(io::Error::other(format!("{said:?}")))
+        Err(io::Error::other(format!("{status_headers:?}")))
     }
 }

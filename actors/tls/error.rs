@@ -2,7 +2,7 @@
 
 use std::io;
 
-use millpond::class::Class;
+use millpond::class::ErrorClass;
 use rustls::{AlertDescription, CertificateError, Error};
 
 /// An error from loading the TLS configuration.
@@ -12,23 +12,23 @@ pub enum TlsError {
     Read { file: String, source: io::Error },
     /// The file lacks the expected PEM section.
     #[error("{file}: found no {what} in PEM format (`-----BEGIN ...-----`)")]
-    Without {
+    MissingPem {
         file: String,
         /// The expected content, such as "private key".
         what: &'static str,
     },
     /// The file is malformed or too large.
     #[error("{file}: {why}")]
-    Damaged { file: String, why: String },
+    Malformed { file: String, why: String },
     /// The key belongs to another certificate, or its type is unsupported.
     #[error("cannot use certificate {certificate} with key {key}: {source}")]
-    Unfit { certificate: String, key: String, source: Error },
+    KeyMismatch { certificate: String, key: String, source: Error },
     /// The file cannot be used as a CA.
     #[error("{file}: {why}")]
-    Authority { file: String, why: String },
+    InvalidCa { file: String, why: String },
     /// The cluster name is not valid in a DNS name.
     #[error("`{name}` is not a valid certificate name: use only letters, digits and `-` in the cluster name")]
-    Name {
+    InvalidName {
         /// The node's certificate name.
         name: String,
     },
@@ -39,16 +39,16 @@ pub enum TlsError {
 
 impl TlsError {
     /// Retrying cannot succeed until the files are fixed.
-    pub fn class(&self) -> Class {
-        Class::Refuse
+    pub fn class(&self) -> ErrorClass {
+        ErrorClass::Refuse
     }
 }
 
 /// Explains a failed handshake for an operator. Returns `None` if it is not a TLS error.
-pub fn in_words(error: &io::Error) -> Option<String> {
+pub fn describe_handshake_error(error: &io::Error) -> Option<String> {
     let error: &Error = error.get_ref()?.downcast_ref()?;
     let is_invalid = |of: fn(&CertificateError) -> bool| matches!(error, Error::InvalidCertificate(why) if of(why));
-    let heard = |alerts: &[AlertDescription]| matches!(error, Error::AlertReceived(alert) if alerts.contains(alert));
+    let received_alert = |alerts: &[AlertDescription]| matches!(error, Error::AlertReceived(alert) if alerts.contains(alert));
     let known = [
         (
             // A different CA with the same name shows up as a bad signature.
@@ -66,20 +66,20 @@ pub fn in_words(error: &io::Error) -> Option<String> {
             "the peer's certificate does not match the expected node",
         ),
         (
-            heard(&[AlertDescription::CertificateExpired]),
+            received_alert(&[AlertDescription::CertificateExpired]),
             "the peer rejected this node's certificate because it has expired",
         ),
         (
-            heard(&[AlertDescription::UnknownCA, AlertDescription::DecryptError]),
+            received_alert(&[AlertDescription::UnknownCA, AlertDescription::DecryptError]),
             "the peer rejected this node's certificate because it was issued by an untrusted CA",
         ),
         (
-            heard(&[AlertDescription::BadCertificate, AlertDescription::CertificateUnknown]),
+            received_alert(&[AlertDescription::BadCertificate, AlertDescription::CertificateUnknown]),
             "the peer rejected this node's certificate because it does not match the expected node",
         ),
         (is_invalid(|why| matches!(why, CertificateError::Revoked)), "the peer's certificate was revoked"),
         (
-            heard(&[AlertDescription::CertificateRevoked]),
+            received_alert(&[AlertDescription::CertificateRevoked]),
             "the peer rejected this node's certificate because it was revoked",
         ),
         (matches!(error, Error::NoCertificatesPresented), "the peer presented no certificate"),
@@ -89,7 +89,7 @@ pub fn in_words(error: &io::Error) -> Option<String> {
 }
 
 /// Returns why this node rejected a peer's certificate, or `None` if the error has another cause.
-pub fn refused_certificate(error: &io::Error) -> Option<String> {
+pub fn certificate_rejection_reason(error: &io::Error) -> Option<String> {
     let cause: &Error = error.get_ref()?.downcast_ref()?;
-    in_words(error).filter(|_| matches!(cause, Error::InvalidCertificate(_)))
+    describe_handshake_error(error).filter(|_| matches!(cause, Error::InvalidCertificate(_)))
 }

@@ -14,8 +14,8 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::revoked::{RevocationList, Unrevoked};
-use super::{Expiry, TlsError, Trusted, provider, shown};
+use super::revoked::{RevocationList, RevocationVerifier};
+use super::{CertificateExpiry, TlsError, TrustSummary, provider, x509};
 
 /// About four times the size of a system CA bundle.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -26,102 +26,102 @@ fn read(file: &str) -> Result<Vec<u8>, TlsError> {
     File::open(file).and_then(|opened| opened.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)).map_err(failed)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
         let why = format!("the file is larger than {FILE_BYTES_MAX} bytes");
-        return Err(TlsError::Damaged { file: file.to_owned(), why });
+        return Err(TlsError::Malformed { file: file.to_owned(), why });
     }
     Ok(bytes)
 }
 
 /// Hashes the contents of all files. Called before parsing them, so a change in between is detected by the next check.
 pub(super) fn hash(settings: &TlsSettings) -> Result<u64, TlsError> {
-    let (certificate, key) = settings.shown_to_clients();
+    let (certificate, key) = settings.client_facing_certificate();
     let files = [&settings.authority, &settings.certificate, &settings.key, certificate, key];
     files.iter().try_fold(0_u64, |hash, file| Ok(hash.rotate_left(7) ^ xxh3_64(&read(file)?)))
 }
 
 /// Parses the certificates in a file. Fails if there are none.
 fn certificates(file: &str, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let damaged = |error: rustls::pki_types::pem::Error| TlsError::Damaged {
+    let damaged = |error: rustls::pki_types::pem::Error| TlsError::Malformed {
         file: file.to_owned(),
         why: format!("malformed certificate: {error}"),
     };
     let found: Vec<_> = CertificateDer::pem_slice_iter(bytes).collect::<Result<_, _>>().map_err(damaged)?;
-    if found.is_empty() { Err(TlsError::Without { file: file.to_owned(), what: "certificate" }) } else { Ok(found) }
+    if found.is_empty() { Err(TlsError::MissingPem { file: file.to_owned(), what: "certificate" }) } else { Ok(found) }
 }
 
 /// Returns the expiry of the first certificate.
-fn expiry(file: &str, certificates: &[CertificateDer<'_>]) -> Result<Expiry, TlsError> {
+fn expiry(file: &str, certificates: &[CertificateDer<'_>]) -> Result<CertificateExpiry, TlsError> {
     let damaged =
-        || TlsError::Damaged { file: file.to_owned(), why: "a certificate in this file cannot be read".to_owned() };
-    let at = certificates.first().and_then(|first| shown::expires(first)).ok_or_else(damaged)?;
-    Ok(Expiry { file: file.to_owned(), at })
+        || TlsError::Malformed { file: file.to_owned(), why: "a certificate in this file cannot be read".to_owned() };
+    let at = certificates.first().and_then(|first| x509::expires(first)).ok_or_else(damaged)?;
+    Ok(CertificateExpiry { file: file.to_owned(), at })
 }
 
 /// The contents of the CA file: CA certificates and any number of revocation lists.
-pub(super) struct Authorities {
+pub(super) struct CaBundle {
     file: String,
     roots: Arc<RootCertStore>,
     lists: Arc<[RevocationList]>,
-    expiry: Expiry,
+    expiry: CertificateExpiry,
 }
 
-impl Authorities {
+impl CaBundle {
     pub(super) fn read(file: &str) -> Result<Self, TlsError> {
         let bytes = read(file)?;
         let certificates = certificates(file, &bytes)?;
         let expiry = expiry(file, &certificates)?;
         let mut roots = RootCertStore::empty();
         for certificate in certificates {
-            roots.add(certificate).map_err(|why| unusable(file, why))?;
+            roots.add(certificate).map_err(|why| invalid_ca(file, why))?;
         }
         let lists = CertificateRevocationListDer::pem_slice_iter(&bytes).map(|der| RevocationList::parse(&der.ok()?));
         let why = "malformed certificate revocation list: copy the file again".to_owned();
-        let lists = lists.collect::<Option<_>>().ok_or(TlsError::Damaged { file: file.to_owned(), why })?;
+        let lists = lists.collect::<Option<_>>().ok_or(TlsError::Malformed { file: file.to_owned(), why })?;
         Ok(Self { file: file.to_owned(), roots: Arc::new(roots), lists, expiry })
     }
 
-    pub(super) fn expiry(&self) -> Expiry {
+    pub(super) fn expiry(&self) -> CertificateExpiry {
         self.expiry.clone()
     }
 
-    pub(super) fn trusted(&self) -> Trusted {
-        Trusted { authorities: self.roots.len(), revoked: self.lists.iter().map(|list| list.serials.len()).sum() }
+    pub(super) fn trust_summary(&self) -> TrustSummary {
+        TrustSummary { authorities: self.roots.len(), revoked: self.lists.iter().map(|list| list.serials.len()).sum() }
     }
 
     /// Builds the verifier for incoming connections. Unless `required` is set, a client may omit its certificate.
-    pub(super) fn of_clients(&self, required: bool) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
+    pub(super) fn client_verifier(&self, required: bool) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
         let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
         let builder = if required { builder } else { builder.allow_unauthenticated() };
-        let inner = builder.build().map_err(|why| unusable(&self.file, why))?;
-        Ok(Arc::new(Unrevoked { inner, lists: Arc::clone(&self.lists) }))
+        let inner = builder.build().map_err(|why| invalid_ca(&self.file, why))?;
+        Ok(Arc::new(RevocationVerifier { inner, lists: Arc::clone(&self.lists) }))
     }
 
     /// Builds the verifier for outgoing connections.
-    pub(super) fn of_servers(&self) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
+    pub(super) fn server_verifier(&self) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
         let builder = WebPkiServerVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
-        let inner: Arc<dyn ServerCertVerifier> = builder.build().map_err(|why| unusable(&self.file, why))?;
-        Ok(Arc::new(Unrevoked { inner, lists: Arc::clone(&self.lists) }))
+        let inner: Arc<dyn ServerCertVerifier> = builder.build().map_err(|why| invalid_ca(&self.file, why))?;
+        Ok(Arc::new(RevocationVerifier { inner, lists: Arc::clone(&self.lists) }))
     }
 }
 
-fn unusable(file: &str, why: impl ToString) -> TlsError {
-    TlsError::Authority { file: file.to_owned(), why: why.to_string() }
+fn invalid_ca(file: &str, why: impl ToString) -> TlsError {
+    TlsError::InvalidCa { file: file.to_owned(), why: why.to_string() }
 }
 
 /// A certificate chain that is presented to peers, and its private key.
-pub(super) struct Shown {
+pub(super) struct CertificateWithKey {
     files: (String, String),
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-    expiry: Expiry,
+    expiry: CertificateExpiry,
 }
 
-impl Shown {
+impl CertificateWithKey {
     pub(super) fn read(certificate: &str, key: &str) -> Result<Self, TlsError> {
         let (shown, secret) = (read(certificate)?, read(key)?);
         let chain = certificates(certificate, &shown)?;
         let expiry = expiry(certificate, &chain)?;
         let found = PrivateKeyDer::from_pem_slice(&secret);
-        let found = found.map_err(|_| TlsError::Without { file: key.to_owned(), what: "private key" })?;
+        let found = found.map_err(|_| TlsError::MissingPem { file: key.to_owned(), what: "private key" })?;
         let files = (certificate.to_owned(), key.to_owned());
         Ok(Self { files, chain, key: found, expiry })
     }
@@ -130,12 +130,12 @@ impl Shown {
         (self.chain.clone(), self.key.clone_key())
     }
 
-    pub(super) fn expiry(&self) -> Expiry {
+    pub(super) fn expiry(&self) -> CertificateExpiry {
         self.expiry.clone()
     }
 
-    pub(super) fn unfit(&self, source: rustls::Error) -> TlsError {
+    pub(super) fn key_mismatch(&self, source: rustls::Error) -> TlsError {
         let (certificate, key) = self.files.clone();
-        TlsError::Unfit { certificate, key, source }
+        TlsError::KeyMismatch { certificate, key, source }
     }
 }

@@ -9,9 +9,9 @@ mod files;
 pub mod metrics;
 mod revoked;
 mod session;
-pub mod shown;
+pub mod x509;
 pub mod watch;
-mod wire;
+mod stream;
 
 use std::fmt;
 use std::io;
@@ -31,12 +31,12 @@ use rustls_platform_verifier::BuilderVerifierExt as _;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-pub use error::{TlsError, in_words, refused_certificate};
-use files::{Authorities, Shown};
+pub use error::{TlsError, describe_handshake_error, certificate_rejection_reason};
+use files::{CaBundle, CertificateWithKey};
 pub use revoked::RevocationList;
-use session::Peers;
-pub use session::Session;
-pub use wire::Wire;
+use session::PeerRegistry;
+pub use session::TlsSession;
+pub use stream::MaybeTlsStream;
 
 /// The first byte of a TLS handshake, used to distinguish TLS from plaintext.
 pub const FIRST_BYTE: u8 = 0x16;
@@ -46,8 +46,8 @@ pub const FIRST_BYTE: u8 = 0x16;
 pub struct Tls {
     settings: Arc<TlsSettings>,
     cluster: Arc<str>,
-    current: Arc<RwLock<Arc<Material>>>,
-    peers: Arc<Peers>,
+    current: Arc<RwLock<Arc<LoadedTlsConfig>>>,
+    peers: Arc<PeerRegistry>,
 }
 
 impl fmt::Debug for Tls {
@@ -57,24 +57,24 @@ impl fmt::Debug for Tls {
 }
 
 /// The rustls configurations and verifiers built from one version of the files.
-struct Material {
-    to_clients: Arc<ServerConfig>,
-    to_streams: Arc<ServerConfig>,
-    to_nodes: Arc<ServerConfig>,
-    dialling: Arc<ClientConfig>,
+struct LoadedTlsConfig {
+    http_server: Arc<ServerConfig>,
+    stream_server: Arc<ServerConfig>,
+    peer_server: Arc<ServerConfig>,
+    peer_client: Arc<ClientConfig>,
     /// Verifies peers on incoming connections.
-    clients: Arc<dyn ClientCertVerifier>,
+    client_verifier: Arc<dyn ClientCertVerifier>,
     /// Verifies peers on outgoing connections.
-    servers: Arc<dyn ServerCertVerifier>,
-    trusted: Trusted,
+    server_verifier: Arc<dyn ServerCertVerifier>,
+    trusted: TrustSummary,
     /// A hash of the contents of all files.
     hash: u64,
-    expiries: Vec<Expiry>,
+    expiries: Vec<CertificateExpiry>,
 }
 
 /// A summary of the CA file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Trusted {
+pub struct TrustSummary {
     /// The number of CA certificates.
     pub authorities: usize,
     /// The number of revoked certificates.
@@ -83,7 +83,7 @@ pub struct Trusted {
 
 /// The expiry time of a certificate file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Expiry {
+pub struct CertificateExpiry {
     pub file: String,
     /// Seconds since the Unix epoch.
     pub at: i64,
@@ -103,66 +103,66 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(aws_lc_rs::default_provider())
 }
 
-fn to_others() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, TlsError> {
+fn client_config_builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, TlsError> {
     ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().map_err(TlsError::Library)
 }
 
-fn of_others(
-    shown: &Shown,
+fn server_config(
+    shown: &CertificateWithKey,
     verifier: Arc<dyn ClientCertVerifier>,
     protocols: &[&str],
 ) -> Result<ServerConfig, TlsError> {
     let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
     let builder = builder.map_err(TlsError::Library)?.with_client_cert_verifier(verifier);
     let (chain, key) = shown.parts();
-    let mut config = builder.with_single_cert(chain, key).map_err(|source| shown.unfit(source))?;
+    let mut config = builder.with_single_cert(chain, key).map_err(|source| shown.key_mismatch(source))?;
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
     Ok(config)
 }
 
-impl Material {
+impl LoadedTlsConfig {
     fn read(settings: &TlsSettings, hash: u64) -> Result<Self, TlsError> {
-        let authorities = Authorities::read(&settings.authority)?;
-        let own = Shown::read(&settings.certificate, &settings.key)?;
-        let (certificate, key) = settings.shown_to_clients();
-        let shown = Shown::read(certificate, key)?;
+        let authorities = CaBundle::read(&settings.authority)?;
+        let own = CertificateWithKey::read(&settings.certificate, &settings.key)?;
+        let (certificate, key) = settings.client_facing_certificate();
+        let shown = CertificateWithKey::read(certificate, key)?;
         // A client certificate is optional, because most clients use a token.
-        let to_clients = of_others(&shown, authorities.of_clients(false)?, &["h2", "http/1.1"])?;
+        let to_clients = server_config(&shown, authorities.client_verifier(false)?, &["h2", "http/1.1"])?;
         // Send no session tickets: syslog and GELF clients never read, and closing a socket with unread data resets the connection, which
         // loses the last records.
         let mut to_streams = to_clients.clone();
         (to_streams.send_tls13_tickets, to_streams.alpn_protocols) = (0, Vec::new());
         // Session resumption is disabled between nodes, so that revocations and renewals apply to the next connection.
-        let (clients, servers) = (authorities.of_clients(true)?, authorities.of_servers()?);
-        let mut to_nodes = of_others(&own, Arc::clone(&clients), &[])?;
+        let (client_verifier, server_verifier) = (authorities.client_verifier(true)?, authorities.server_verifier()?);
+        let mut to_nodes = server_config(&own, Arc::clone(&client_verifier), &[])?;
         to_nodes.session_storage = Arc::new(NoServerSessionStorage {});
         to_nodes.send_tls13_tickets = 0;
         let (chain, key) = own.parts();
-        let dialling = to_others()?.dangerous().with_custom_certificate_verifier(Arc::clone(&servers));
+        let dialling = client_config_builder()?.dangerous().with_custom_certificate_verifier(Arc::clone(&server_verifier));
         let dialling = dialling.with_client_auth_cert(chain, key);
-        let mut dialling = dialling.map_err(|source| own.unfit(source))?;
+        let mut dialling = dialling.map_err(|source| own.key_mismatch(source))?;
         dialling.resumption = Resumption::disabled();
         let mut expiries = vec![own.expiry(), authorities.expiry()];
         if certificate != settings.certificate {
             expiries.push(shown.expiry());
         }
-        let (to_clients, to_nodes, dialling) = (Arc::new(to_clients), Arc::new(to_nodes), Arc::new(dialling));
-        let (to_streams, trusted) = (Arc::new(to_streams), authorities.trusted());
-        Ok(Self { to_clients, to_streams, to_nodes, dialling, clients, servers, trusted, hash, expiries })
+        let (http_server, peer_server, peer_client) = (Arc::new(to_clients), Arc::new(to_nodes), Arc::new(dialling));
+        let (stream_server, trusted) = (Arc::new(to_streams), authorities.trust_summary());
+        Ok(Self { http_server, stream_server, peer_server, peer_client, client_verifier, server_verifier, trusted, hash, expiries })
     }
 }
 
 impl Tls {
     /// Loads the certificate, key and CA files named in `settings`.
     pub fn load(settings: &TlsSettings, cluster: &str) -> Result<Self, TlsError> {
-        let current = Arc::new(RwLock::new(Arc::new(Material::read(settings, files::hash(settings)?)?)));
+        let current = Arc::new(RwLock::new(Arc::new(LoadedTlsConfig::read(settings, files::hash(settings)?)?)));
         let tls =
             Self { settings: Arc::new(settings.clone()), cluster: cluster.into(), current, peers: Arc::default() };
         tls.server_name(NodeId(1))?;
         Ok(tls)
     }
 
-    fn current(&self) -> Arc<Material> {
+    fn current(&self) -> Arc<LoadedTlsConfig> {
         Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -171,82 +171,82 @@ impl Tls {
     ///
     /// # Errors
     /// Fails if a file is unreadable or invalid. The previous configuration stays in use.
-    pub fn read_again(&self) -> Result<Option<usize>, TlsError> {
+    pub fn reload(&self) -> Result<Option<usize>, TlsError> {
         let hash = files::hash(&self.settings)?;
         if hash == self.current().hash {
             return Ok(None);
         }
-        let read = Arc::new(Material::read(&self.settings, hash)?);
+        let read = Arc::new(LoadedTlsConfig::read(&self.settings, hash)?);
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&read);
-        Ok(Some(self.peers.review(&read)))
+        Ok(Some(self.peers.reverify(&read)))
     }
 
     /// Returns a summary of the loaded CA file.
-    pub fn trusted(&self) -> Trusted {
+    pub fn trust_summary(&self) -> TrustSummary {
         self.current().trusted
     }
 
-    pub fn expiries(&self) -> Vec<Expiry> {
+    pub fn expiries(&self) -> Vec<CertificateExpiry> {
         self.current().expiries.clone()
     }
 
     /// Returns the TLS mode for client connections.
-    pub fn of_clients(&self) -> TlsMode {
+    pub fn client_mode(&self) -> TlsMode {
         self.settings.clients
     }
 
     /// Returns the TLS mode for connections between nodes.
-    pub fn of_nodes(&self) -> TlsMode {
+    pub fn node_mode(&self) -> TlsMode {
         self.settings.nodes
     }
 
     /// Performs the TLS handshake with an HTTP client.
-    pub async fn accept_client<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> io::Result<Session<S>> {
-        self.accept(stream, |material| &material.to_clients).await
+    pub async fn accept_client<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> io::Result<TlsSession<S>> {
+        self.accept(stream, |material| &material.http_server).await
     }
 
     /// Performs the TLS handshake with a client of a non-HTTP port.
-    pub async fn accept_stream<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> io::Result<Session<S>> {
-        self.accept(stream, |material| &material.to_streams).await
+    pub async fn accept_stream<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> io::Result<TlsSession<S>> {
+        self.accept(stream, |material| &material.stream_server).await
     }
 
     /// Performs the TLS handshake with a connecting node, which must present a certificate.
-    pub async fn accept_node<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> io::Result<Session<S>> {
-        self.accept(stream, |material| &material.to_nodes).await
+    pub async fn accept_node<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> io::Result<TlsSession<S>> {
+        self.accept(stream, |material| &material.peer_server).await
     }
 
     async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: S,
-        config: fn(&Material) -> &Arc<ServerConfig>,
-    ) -> io::Result<Session<S>> {
+        config: fn(&LoadedTlsConfig) -> &Arc<ServerConfig>,
+    ) -> io::Result<TlsSession<S>> {
         let material = self.current();
         let stream = TlsAcceptor::from(Arc::clone(config(&material))).accept(stream).await?;
-        Ok(self.watched(Session::new(stream.into(), None), &material))
+        Ok(self.register_session(TlsSession::new(stream.into(), None), &material))
     }
 
     /// Performs the TLS handshake as a client. The server must present the certificate of `node`.
-    pub async fn dial<S: AsyncRead + AsyncWrite + Unpin>(&self, node: NodeId, stream: S) -> io::Result<Session<S>> {
+    pub async fn dial<S: AsyncRead + AsyncWrite + Unpin>(&self, node: NodeId, stream: S) -> io::Result<TlsSession<S>> {
         let (material, name) = (self.current(), self.server_name(node).map_err(io::Error::other)?);
-        let stream = TlsConnector::from(Arc::clone(&material.dialling)).connect(name.clone(), stream).await?;
-        Ok(self.watched(Session::new(stream.into(), Some(name)), &material))
+        let stream = TlsConnector::from(Arc::clone(&material.peer_client)).connect(name.clone(), stream).await?;
+        Ok(self.register_session(TlsSession::new(stream.into(), Some(name)), &material))
     }
 
     /// Registers a session whose handshake was verified with `used`, so that later reloads apply to it.
-    fn watched<S>(&self, session: Session<S>, used: &Arc<Material>) -> Session<S> {
+    fn register_session<S>(&self, session: TlsSession<S>, used: &Arc<LoadedTlsConfig>) -> TlsSession<S> {
         if let Some(peer) = &session.peer {
             self.peers.add(peer);
             // A reload during the handshake would have missed this peer, which was not registered yet.
             let current = self.current();
             if !Arc::ptr_eq(used, &current) {
-                peer.review(&current);
+                peer.reverify(&current);
             }
         }
         session
     }
 
     /// Returns true if an already verified certificate belongs to `node`.
-    pub fn names(&self, certificate: &CertificateDer<'_>, node: NodeId) -> bool {
+    pub fn is_certificate_of(&self, certificate: &CertificateDer<'_>, node: NodeId) -> bool {
         let parsed = ParsedCertificate::try_from(certificate);
         let name = self.server_name(node);
         matches!((parsed, name), (Ok(parsed), Ok(name)) if verify_server_name(&parsed, &name).is_ok())
@@ -254,24 +254,24 @@ impl Tls {
 
     fn server_name(&self, node: NodeId) -> Result<ServerName<'static>, TlsError> {
         let name = node_name(&self.cluster, node);
-        ServerName::try_from(name.clone()).map_err(|_| TlsError::Name { name })
+        ServerName::try_from(name.clone()).map_err(|_| TlsError::InvalidName { name })
     }
 }
 
-/// Builds a TLS client configuration. It trusts `authority`, or the system's root certificates if that is `None`. `shows` is an optional
+/// Builds a TLS client configuration. It trusts `authority`, or the system's root certificates if that is `None`. `client_certificate` is an optional
 /// client certificate and its key.
-pub fn client_config(authority: Option<&Path>, shows: Option<(&Path, &Path)>) -> Result<ClientConfig, TlsError> {
+pub fn client_config(authority: Option<&Path>, client_certificate: Option<(&Path, &Path)>) -> Result<ClientConfig, TlsError> {
     let builder = match authority {
         Some(authority) => {
-            let verifier = Authorities::read(&authority.display().to_string())?.of_servers()?;
-            to_others()?.dangerous().with_custom_certificate_verifier(verifier)
+            let verifier = CaBundle::read(&authority.display().to_string())?.server_verifier()?;
+            client_config_builder()?.dangerous().with_custom_certificate_verifier(verifier)
         }
-        None => to_others()?.with_platform_verifier().map_err(TlsError::Library)?,
+        None => client_config_builder()?.with_platform_verifier().map_err(TlsError::Library)?,
     };
-    let Some((certificate, key)) = shows else { return Ok(builder.with_no_client_auth()) };
-    let shown = Shown::read(&certificate.display().to_string(), &key.display().to_string())?;
+    let Some((certificate, key)) = client_certificate else { return Ok(builder.with_no_client_auth()) };
+    let shown = CertificateWithKey::read(&certificate.display().to_string(), &key.display().to_string())?;
     let (chain, key) = shown.parts();
-    builder.with_client_auth_cert(chain, key).map_err(|source| shown.unfit(source))
+    builder.with_client_auth_cert(chain, key).map_err(|source| shown.key_mismatch(source))
 }
 
 #[cfg(test)]

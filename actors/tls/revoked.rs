@@ -16,13 +16,13 @@ use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
 /// The issuer of a certificate or revocation list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct IssuedBy {
+struct IssuerId {
     name: Vec<u8>,
     /// The authority key identifier, which is optional.
     key: Option<Vec<u8>>,
 }
 
-impl IssuedBy {
+impl IssuerId {
     fn new(name: &[u8], extensions: &[X509Extension<'_>]) -> Self {
         let key = extensions.iter().find_map(|extension| {
             let ParsedExtension::AuthorityKeyIdentifier(found) = extension.parsed_extension() else { return None };
@@ -31,14 +31,14 @@ impl IssuedBy {
         Self { name: name.to_vec(), key }
     }
 
-    fn may_be(&self, other: &Self) -> bool {
+    fn matches(&self, other: &Self) -> bool {
         self.name == other.name && (self.key.is_none() || other.key.is_none() || self.key == other.key)
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RevocationList {
-    issuer: IssuedBy,
+    issuer: IssuerId,
     /// Maps each big-endian serial number to its revocation time, in seconds since the Unix epoch.
     pub serials: BTreeMap<Vec<u8>, i64>,
 }
@@ -49,25 +49,25 @@ impl RevocationList {
         let (_, list) = parse_x509_crl(der).ok()?;
         let entries = list.iter_revoked_certificates();
         let serials = entries.map(|entry| (entry.serial().to_bytes_be(), entry.revocation_date.timestamp())).collect();
-        Some(Self { issuer: IssuedBy::new(list.issuer().as_raw(), list.extensions()), serials })
+        Some(Self { issuer: IssuerId::new(list.issuer().as_raw(), list.extensions()), serials })
     }
 
     /// Returns the revocation time of a certificate, if it is on this list.
     pub fn revoked_at(&self, certificate: &[u8]) -> Option<i64> {
         let (_, parsed) = parse_x509_certificate(certificate).ok()?;
         let at = self.serials.get(&parsed.serial.to_bytes_be())?;
-        self.issuer.may_be(&IssuedBy::new(parsed.issuer().as_raw(), parsed.extensions())).then_some(*at)
+        self.issuer.matches(&IssuerId::new(parsed.issuer().as_raw(), parsed.extensions())).then_some(*at)
     }
 }
 
 /// Wraps a verifier to also reject chains that contain a revoked certificate.
 #[derive(Debug)]
-pub(super) struct Unrevoked<V: ?Sized> {
+pub(super) struct RevocationVerifier<V: ?Sized> {
     pub(super) inner: Arc<V>,
     pub(super) lists: Arc<[RevocationList]>,
 }
 
-impl<V: ?Sized> Unrevoked<V> {
+impl<V: ?Sized> RevocationVerifier<V> {
     fn check(&self, end: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
         let is_revoked = |shown: &CertificateDer<'_>| self.lists.iter().any(|list| list.revoked_at(shown).is_some());
         if is_revoked(end) || intermediates.iter().any(is_revoked) {
@@ -77,7 +77,7 @@ impl<V: ?Sized> Unrevoked<V> {
     }
 }
 
-impl ClientCertVerifier for Unrevoked<dyn ClientCertVerifier> {
+impl ClientCertVerifier for RevocationVerifier<dyn ClientCertVerifier> {
     fn offer_client_auth(&self) -> bool {
         self.inner.offer_client_auth()
     }
@@ -123,7 +123,7 @@ impl ClientCertVerifier for Unrevoked<dyn ClientCertVerifier> {
     }
 }
 
-impl ServerCertVerifier for Unrevoked<dyn ServerCertVerifier> {
+impl ServerCertVerifier for RevocationVerifier<dyn ServerCertVerifier> {
     fn verify_server_cert(
         &self,
         end: &CertificateDer<'_>,

@@ -1,6 +1,6 @@
 //! Open TLS connections, which are closed if the peer's certificate is revoked or its CA is removed.
 //!
-//! Every protocol reads and writes through a [`Session`], so none of them has to know about revocation.
+//! Every protocol reads and writes through a [`TlsSession`], so none of them has to know about revocation.
 
 use std::io;
 use std::pin::Pin;
@@ -13,11 +13,11 @@ use rustls::{CommonState, Error};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
-use super::Material;
+use super::LoadedTlsConfig;
 
 /// The certificate chain that a peer presented, and whether it is still trusted.
 #[derive(Debug)]
-pub(super) struct Peer {
+pub(super) struct PeerCertificates {
     chain: Vec<CertificateDer<'static>>,
     /// The server name for an outgoing connection. `None` for an incoming one.
     dialled: Option<ServerName<'static>>,
@@ -30,13 +30,13 @@ pub(super) struct Peer {
     writer: AtomicWaker,
 }
 
-impl Peer {
+impl PeerCertificates {
     /// Re-verifies the chain and closes the connection if it is no longer trusted. Returns true if this call closed it.
-    pub(super) fn review(&self, material: &Material) -> bool {
+    pub(super) fn reverify(&self, material: &LoadedTlsConfig) -> bool {
         let Some((end, intermediates)) = self.chain.split_first() else { return false };
         let verified = match &self.dialled {
-            Some(name) => material.servers.verify_server_cert(end, intermediates, name, &[], self.since).map(drop),
-            None => material.clients.verify_client_cert(end, intermediates, self.since).map(drop),
+            Some(name) => material.server_verifier.verify_server_cert(end, intermediates, name, &[], self.since).map(drop),
+            None => material.client_verifier.verify_client_cert(end, intermediates, self.since).map(drop),
         };
         let Err(why) = verified else { return false };
         let ended = self.refused.set(why).is_ok();
@@ -53,14 +53,14 @@ impl Peer {
 
 /// The peers of all open connections that presented a certificate.
 #[derive(Debug, Default)]
-pub(super) struct Peers(Mutex<Vec<Weak<Peer>>>);
+pub(super) struct PeerRegistry(Mutex<Vec<Weak<PeerCertificates>>>);
 
-impl Peers {
-    fn locked(&self) -> MutexGuard<'_, Vec<Weak<Peer>>> {
+impl PeerRegistry {
+    fn locked(&self) -> MutexGuard<'_, Vec<Weak<PeerCertificates>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn add(&self, peer: &Arc<Peer>) {
+    pub(super) fn add(&self, peer: &Arc<PeerCertificates>) {
         let mut peers = self.locked();
         // Prune closed connections before growing the list, so its size stays proportional to the open ones.
         if peers.len() == peers.capacity() {
@@ -72,25 +72,25 @@ impl Peers {
     }
 
     /// Closes the connections that `material` no longer trusts, and returns their number.
-    pub(super) fn review(&self, material: &Material) -> usize {
-        let open: Vec<Arc<Peer>> = self.locked().iter().filter_map(Weak::upgrade).collect();
-        open.iter().filter(|peer| peer.review(material)).count()
+    pub(super) fn reverify(&self, material: &LoadedTlsConfig) -> usize {
+        let open: Vec<Arc<PeerCertificates>> = self.locked().iter().filter_map(Weak::upgrade).collect();
+        open.iter().filter(|peer| peer.reverify(material)).count()
     }
 }
 
 /// A TLS connection after its handshake. Reads and writes fail once its peer is no longer trusted.
 #[derive(Debug)]
-pub struct Session<S> {
+pub struct TlsSession<S> {
     stream: TlsStream<S>,
     /// `None` if the peer presented no certificate.
-    pub(super) peer: Option<Arc<Peer>>,
+    pub(super) peer: Option<Arc<PeerCertificates>>,
 }
 
-impl<S> Session<S> {
+impl<S> TlsSession<S> {
     pub(super) fn new(stream: TlsStream<S>, dialled: Option<ServerName<'static>>) -> Self {
         let peer = stream.get_ref().1.peer_certificates().map(|chain| {
             let (refused, reader, writer) = Default::default();
-            Arc::new(Peer { chain: chain.to_vec(), dialled, since: UnixTime::now(), refused, reader, writer })
+            Arc::new(PeerCertificates { chain: chain.to_vec(), dialled, since: UnixTime::now(), refused, reader, writer })
         });
         Self { stream, peer }
     }
@@ -99,21 +99,21 @@ impl<S> Session<S> {
         self.stream.get_ref()
     }
 
-    fn may_write(&self, cx: &Context<'_>) -> io::Result<()> {
+    fn check_writable(&self, cx: &Context<'_>) -> io::Result<()> {
         self.peer.as_ref().map_or(Ok(()), |peer| peer.check(&peer.writer, cx))
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Session<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for TlsSession<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.peer.as_ref().map_or(Ok(()), |peer| peer.check(&peer.reader, cx))?;
         Pin::new(&mut self.stream).poll_read(cx, buf)
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Session<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TlsSession<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.may_write(cx)?;
+        self.check_writable(cx)?;
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
@@ -122,7 +122,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Session<S> {
         cx: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.may_write(cx)?;
+        self.check_writable(cx)?;
         Pin::new(&mut self.stream).poll_write_vectored(cx, parts)
     }
 
@@ -131,12 +131,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Session<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.may_write(cx)?;
+        self.check_writable(cx)?;
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.may_write(cx)?;
+        self.check_writable(cx)?;
         Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }

@@ -12,23 +12,23 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use super::*;
 
 /// A test CA and the directory that its certificates are written to.
-struct Authority {
-    folder: TempDir,
+struct TestCa {
+    dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl Authority {
+impl TestCa {
     fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
-        fs::write(folder.path().join("authority.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
-        Self { folder, issuer: Issuer::new(params, key) }
+        fs::write(dir.path().join("authority.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
+        Self { dir, issuer: Issuer::new(params, key) }
     }
 
     fn file(&self, name: &str) -> String {
-        self.folder.path().join(name).display().to_string()
+        self.dir.path().join(name).display().to_string()
     }
 
     fn write(&self, file: &str, names: &[&str]) {
@@ -46,7 +46,7 @@ impl Authority {
     }
 
     /// Returns a revocation list whose `nextUpdate` has passed, as soon happens with lists from an external CA.
-    fn revoking(&self, serial: u64) -> String {
+    fn revocation_list(&self, serial: u64) -> String {
         let (this_update, next_update) = (date_time_ymd(2020, 1, 1), date_time_ymd(2020, 2, 1));
         let (serial_number, revocation_time) = (serial.into(), this_update);
         let revoked = RevokedCertParams { serial_number, revocation_time, reason_code: None, invalidity_date: None };
@@ -85,7 +85,7 @@ impl Authority {
 }
 
 /// Connects node 1 to node 2. Returns whether the client's connection works, and whether the server identified it as node 1.
-async fn meet(one: &Tls, two: &Tls) -> (bool, bool) {
+async fn try_connect(one: &Tls, two: &Tls) -> (bool, bool) {
     let (near, far) = tokio::io::duplex(1 << 16);
     let dialled = async {
         let mut stream = one.dial(NodeId(2), near).await.ok()?;
@@ -99,7 +99,7 @@ async fn meet(one: &Tls, two: &Tls) -> (bool, bool) {
         stream.read_u8().await.ok()?;
         stream.write_u8(8).await.ok()?;
         stream.flush().await.ok()?;
-        Some(two.names(&shown, NodeId(1)))
+        Some(two.is_certificate_of(&shown, NodeId(1)))
     };
     let (dialled, accepted) = tokio::join!(dialled, accepted);
     (dialled.is_some(), accepted.unwrap_or(false))
@@ -107,7 +107,7 @@ async fn meet(one: &Tls, two: &Tls) -> (bool, bool) {
 
 #[tokio::test]
 async fn nodes_with_the_same_ca_connect_and_cannot_impersonate_each_other() {
-    let (ours, theirs) = (Authority::new(), Authority::new());
+    let (ours, theirs) = (TestCa::new(), TestCa::new());
     for (file, name) in
         [("one", "node-1.logs.millpond"), ("two", "node-2.logs.millpond"), ("other", "node-2.web.millpond")]
     {
@@ -115,31 +115,31 @@ async fn nodes_with_the_same_ca_connect_and_cannot_impersonate_each_other() {
         theirs.write(file, &[name]);
     }
     let (one, two, other) = (ours.node("one").unwrap(), ours.node("two").unwrap(), ours.node("other").unwrap());
-    assert_eq!(meet(&one, &two).await, (true, true));
-    assert_eq!(meet(&two, &two).await, (true, false), "the handshake succeeds, but the client is not node 1");
-    assert_eq!(meet(&one, &other).await, (false, false), "node 2 of another cluster");
-    assert_eq!(meet(&theirs.node("one").unwrap(), &two).await, (false, false), "certificate from another CA");
+    assert_eq!(try_connect(&one, &two).await, (true, true));
+    assert_eq!(try_connect(&two, &two).await, (true, false), "the handshake succeeds, but the client is not node 1");
+    assert_eq!(try_connect(&one, &other).await, (false, false), "node 2 of another cluster");
+    assert_eq!(try_connect(&theirs.node("one").unwrap(), &two).await, (false, false), "certificate from another CA");
 }
 
 #[test]
 fn changed_files_are_reloaded_only_once_key_and_certificate_match() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     authority.write("one", &["node-1.logs.millpond"]);
     let tls = authority.node("one").unwrap();
-    assert_eq!(tls.read_again().unwrap(), None);
+    assert_eq!(tls.reload().unwrap(), None);
     let key = fs::read(authority.file("one.key")).unwrap();
     authority.write("one", &["node-1.logs.millpond"]);
     let new = fs::read(authority.file("one.key")).unwrap();
     fs::write(authority.file("one.key"), key).unwrap();
-    let error = tls.read_again().unwrap_err();
-    assert!(matches!(error, TlsError::Unfit { .. }), "{error}");
+    let error = tls.reload().unwrap_err();
+    assert!(matches!(error, TlsError::KeyMismatch { .. }), "{error}");
     fs::write(authority.file("one.key"), new).unwrap();
-    assert_eq!([tls.read_again().unwrap(), tls.read_again().unwrap()], [Some(0), None]);
+    assert_eq!([tls.reload().unwrap(), tls.reload().unwrap()], [Some(0), None]);
 }
 
 #[test]
 fn load_errors_name_the_file() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     authority.write("one", &["node-1.logs.millpond"]);
     let refused = |file: &str, text: &str| {
         let path = PathBuf::from(authority.file(file));
@@ -160,18 +160,18 @@ fn load_errors_name_the_file() {
     assert!(refused("authority.pem", &damaged).contains("malformed certificate revocation list"));
     assert!(authority.node("two").unwrap_err().to_string().contains("two.pem: No such file"));
     let certificate = CertificateDer::from_pem_file(authority.file("one.pem")).unwrap();
-    let names = shown::names(&certificate);
+    let names = x509::names(&certificate);
     assert_eq!(names.first().map(String::as_str), Some("node-1.logs.millpond"));
 }
 
 /// Returns nodes 1 and 2. Each certificate's serial number is the node ID.
-fn pair(authority: &Authority) -> (Tls, Tls) {
+fn pair(authority: &TestCa) -> (Tls, Tls) {
     authority.write_numbered("one", &["node-1.logs.millpond"], 1);
     authority.write_numbered("two", &["node-2.logs.millpond"], 2);
     (authority.node("one").unwrap(), authority.node("two").unwrap())
 }
 
-async fn connected(one: &Tls, two: &Tls) -> (Session<DuplexStream>, Session<DuplexStream>) {
+async fn connected(one: &Tls, two: &Tls) -> (TlsSession<DuplexStream>, TlsSession<DuplexStream>) {
     let (near, far) = tokio::io::duplex(1 << 16);
     tokio::try_join!(one.dial(NodeId(2), near), two.accept_node(far)).unwrap()
 }
@@ -179,59 +179,59 @@ async fn connected(one: &Tls, two: &Tls) -> (Session<DuplexStream>, Session<Dupl
 #[tokio::test]
 async fn revocation_closes_an_idle_connection_and_rejects_new_ones() {
     for revoked in [1, 2] {
-        let authority = Authority::new();
+        let authority = TestCa::new();
         let (one, two) = pair(&authority);
         let (dialled, accepted) = connected(&one, &two).await;
-        let (judge, mut session, _other) =
+        let (verifier, mut session, _other) =
             if revoked == 1 { (&two, accepted, dialled) } else { (&one, dialled, accepted) };
         let reader = tokio::spawn(async move { (session.read_u8().await, session.write_u8(1).await) });
         tokio::task::yield_now().await;
-        authority.append(&authority.revoking(9));
-        assert_eq!(judge.read_again().unwrap(), Some(0), "another certificate was revoked");
-        authority.append(&authority.revoking(revoked));
-        assert_eq!(judge.read_again().unwrap(), Some(1));
+        authority.append(&authority.revocation_list(9));
+        assert_eq!(verifier.reload().unwrap(), Some(0), "another certificate was revoked");
+        authority.append(&authority.revocation_list(revoked));
+        assert_eq!(verifier.reload().unwrap(), Some(1));
         let (read, written) = reader.await.unwrap();
-        assert_eq!(refused_certificate(&read.unwrap_err()).as_deref(), Some("the peer's certificate was revoked"));
+        assert_eq!(certificate_rejection_reason(&read.unwrap_err()).as_deref(), Some("the peer's certificate was revoked"));
         assert!(written.is_err());
-        assert_eq!(meet(&one, &two).await, (false, false));
-        assert_eq!(judge.trusted(), Trusted { authorities: 1, revoked: 2 });
+        assert_eq!(try_connect(&one, &two).await, (false, false));
+        assert_eq!(verifier.trust_summary(), TrustSummary { authorities: 1, revoked: 2 });
     }
 }
 
 #[tokio::test]
 async fn revocation_list_does_not_affect_another_ca_with_the_same_name_and_serial_number() {
-    let (ours, namesake) = (Authority::new(), Authority::new());
+    let (ours, namesake) = (TestCa::new(), TestCa::new());
     let (one, two) = pair(&ours);
-    ours.append(&(namesake.text() + &namesake.revoking(1)));
-    two.read_again().unwrap();
-    assert_eq!(meet(&one, &two).await, (true, true));
-    ours.append(&ours.revoking(1));
-    two.read_again().unwrap();
-    assert_eq!(meet(&one, &two).await, (false, false));
+    ours.append(&(namesake.text() + &namesake.revocation_list(1)));
+    two.reload().unwrap();
+    assert_eq!(try_connect(&one, &two).await, (true, true));
+    ours.append(&ours.revocation_list(1));
+    two.reload().unwrap();
+    assert_eq!(try_connect(&one, &two).await, (false, false));
 }
 
 #[tokio::test]
 async fn removing_a_ca_closes_connections_that_use_its_certificates() {
-    let (old, new) = (Authority::new(), Authority::new());
+    let (old, new) = (TestCa::new(), TestCa::new());
     let (one, two) = pair(&old);
     let (_dialled, mut accepted) = connected(&one, &two).await;
     old.append(&new.text());
-    assert_eq!(two.read_again().unwrap(), Some(0));
+    assert_eq!(two.reload().unwrap(), Some(0));
     fs::write(old.file("authority.pem"), new.text()).unwrap();
-    assert_eq!(two.read_again().unwrap(), Some(1));
-    let why = refused_certificate(&accepted.read_u8().await.unwrap_err());
+    assert_eq!(two.reload().unwrap(), Some(1));
+    let why = certificate_rejection_reason(&accepted.read_u8().await.unwrap_err());
     assert_eq!(why.as_deref(), Some("the peer's certificate was issued by an untrusted CA"));
 }
 
 #[tokio::test]
 async fn revocation_during_the_handshake_closes_the_connection() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let (one, two) = pair(&authority);
     let (near, far) = tokio::io::duplex(1 << 16);
     let mut accepting = std::pin::pin!(two.accept_node(far));
     assert!(futures_util::FutureExt::now_or_never(accepting.as_mut()).is_none());
-    authority.append(&authority.revoking(1));
-    assert_eq!(two.read_again().unwrap(), Some(0));
+    authority.append(&authority.revocation_list(1));
+    assert_eq!(two.reload().unwrap(), Some(0));
     let (_dialled, mut accepted) = tokio::try_join!(one.dial(NodeId(2), near), accepting).unwrap();
     assert!(accepted.write_u8(1).await.is_err());
 }

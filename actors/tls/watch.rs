@@ -9,9 +9,9 @@ use std::sync::Arc;
 use millpond::limits;
 use tokio::time::Instant;
 
-use super::{Expiry, Tls, TlsError, Trusted};
-use crate::env::{Env, Lane};
-use crate::supervision::{Actor, ActorError, Own};
+use super::{CertificateExpiry, Tls, TlsError, TrustSummary};
+use crate::env::{Env, Pool};
+use crate::supervision::{Actor, ActorError, SelfRef};
 use crate::tls::metrics::TlsMetrics;
 
 const DAY: i64 = 86_400;
@@ -20,14 +20,14 @@ const DAY: i64 = 86_400;
 #[derive(Debug)]
 pub enum CertificatesMessage {
     /// Checks the files for changes.
-    Look,
-    /// The result of [`Tls::read_again`].
-    Read(Result<Option<usize>, TlsError>),
+    Check,
+    /// The result of [`Tls::reload`].
+    Reloaded(Result<Option<usize>, TlsError>),
 }
 
 /// The actor that watches the certificate files.
 #[derive(Debug)]
-pub struct Certificates;
+pub struct CertificateWatcher;
 
 #[derive(Debug)]
 pub struct CertificatesArguments {
@@ -44,48 +44,48 @@ pub struct CertificatesState {
     /// Whether a reload is running on a worker thread.
     reading: bool,
     /// The last reload error, kept to avoid logging it repeatedly.
-    wrong: Option<String>,
+    last_error: Option<String>,
     /// When an expiry warning was last logged for each file.
-    announced: BTreeMap<String, Instant>,
+    last_warning: BTreeMap<String, Instant>,
 }
 
-impl Actor for Certificates {
+impl Actor for CertificateWatcher {
     type Message = CertificatesMessage;
     type Arguments = CertificatesArguments;
     type State = CertificatesState;
 
     async fn pre_start(
         &self,
-        myself: &Own<CertificatesMessage>,
+        myself: &SelfRef<CertificatesMessage>,
         arguments: CertificatesArguments,
     ) -> Result<CertificatesState, ActorError> {
-        drop(myself.cast_every(limits::CERTIFICATES_LOOK, || CertificatesMessage::Look));
-        let mut state = CertificatesState { arguments, reading: false, wrong: None, announced: BTreeMap::new() };
-        state.announce(myself);
+        drop(myself.cast_every(limits::CERTIFICATES_CHECK_INTERVAL, || CertificatesMessage::Check));
+        let mut state = CertificatesState { arguments, reading: false, last_error: None, last_warning: BTreeMap::new() };
+        state.report_expiry(myself);
         Ok(state)
     }
 
     async fn handle(
         &self,
-        myself: &Own<CertificatesMessage>,
+        myself: &SelfRef<CertificatesMessage>,
         message: CertificatesMessage,
         state: &mut CertificatesState,
     ) -> Result<(), ActorError> {
         match message {
-            CertificatesMessage::Look if state.reading => {}
-            CertificatesMessage::Look => {
+            CertificatesMessage::Check if state.reading => {}
+            CertificatesMessage::Check => {
                 state.reading = true;
                 let (tls, myself) = (state.arguments.tls.clone(), myself.clone());
                 let read = move || {
                     // The actor may have stopped in the meantime.
-                    let _ = myself.cast(CertificatesMessage::Read(tls.read_again()));
+                    let _ = myself.cast(CertificatesMessage::Reloaded(tls.reload()));
                 };
-                state.arguments.env.blocking.run(Lane::Work, Box::new(read));
+                state.arguments.env.blocking.run(Pool::Work, Box::new(read));
             }
-            CertificatesMessage::Read(outcome) => {
+            CertificatesMessage::Reloaded(outcome) => {
                 state.reading = false;
-                state.read(outcome);
-                state.announce(myself);
+                state.handle_reload(outcome);
+                state.report_expiry(myself);
             }
         }
         Ok(())
@@ -93,39 +93,39 @@ impl Actor for Certificates {
 }
 
 impl CertificatesState {
-    fn read(&mut self, outcome: Result<Option<usize>, TlsError>) {
+    fn handle_reload(&mut self, outcome: Result<Option<usize>, TlsError>) {
         let wrong = match outcome {
             Ok(changed) => {
                 if let Some(connections_ended) = changed {
                     tracing::info!(connections_ended, "reloaded the certificates");
-                    self.announced.clear();
+                    self.last_warning.clear();
                 }
                 None
             }
             Err(error) => Some(error.to_string()),
         };
-        if let Some(error) = wrong.as_ref().filter(|_| wrong != self.wrong) {
+        if let Some(error) = wrong.as_ref().filter(|_| wrong != self.last_error) {
             tracing::warn!(error, "cannot reload the certificates; still using the previous ones");
         }
-        self.wrong = wrong;
+        self.last_error = wrong;
     }
 
     /// Publishes the earliest expiry time. Logs a warning once a day for each certificate that expires soon.
-    fn announce(&mut self, myself: &Own<CertificatesMessage>) {
+    fn report_expiry(&mut self, myself: &SelfRef<CertificatesMessage>) {
         let now = self.arguments.env.clock.now() / 1_000_000_000;
-        let Trusted { authorities, revoked } = self.arguments.tls.trusted();
+        let TrustSummary { authorities, revoked } = self.arguments.tls.trust_summary();
         myself.detail("authorities", authorities);
         myself.detail("revoked", revoked);
         let mut expiries = self.arguments.tls.expiries();
         expiries.sort_by_key(|expiry| expiry.at);
-        if let Some(Expiry { file, at }) = expiries.first() {
+        if let Some(CertificateExpiry { file, at }) = expiries.first() {
             self.arguments.metrics.certificate_expires(*at);
             myself.detail("expires", format_args!("{file} in {} d", (at - now).div_euclid(DAY)));
         }
-        for Expiry { file, at } in expiries {
+        for CertificateExpiry { file, at } in expiries {
             let left = at - now;
-            let said = self.announced.get(&file).is_some_and(|said| said.elapsed() < limits::CERTIFICATE_SAID_EVERY);
-            if said || left > i64::try_from(limits::CERTIFICATE_WARNING.as_secs()).unwrap_or(i64::MAX) {
+            let warned = self.last_warning.get(&file).is_some_and(|warned| warned.elapsed() < limits::CERTIFICATE_WARNING_EVERY);
+            if warned || left > i64::try_from(limits::CERTIFICATE_WARNING.as_secs()).unwrap_or(i64::MAX) {
                 continue;
             }
             let next = if file == self.arguments.tls.settings.authority {
@@ -138,7 +138,7 @@ impl CertificatesState {
             } else {
                 tracing::warn!(file, days = left / DAY, "a certificate expires soon; {next}");
             }
-            self.announced.insert(file, Instant::now());
+            self.last_warning.insert(file, Instant::now());
         }
     }
 }

@@ -12,7 +12,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond::cluster::Arrival;
+use millpond::cluster::ArrivalDecision;
 use millpond::config::TlsMode;
 use millpond::id::NodeId;
 use millpond::limits::{ACCEPT_RETRY, ARRIVAL_POLL, DIAL_DEADLINE, PEER_ARRIVALS_MAX, REDIAL_BACKOFF};
@@ -23,11 +23,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
-use super::Shared;
-use super::preamble::{PREAMBLE_BYTES, Preamble, Purpose, Turned, Twin, cluster_number};
+use super::TransportShared;
+use super::preamble::{PREAMBLE_BYTES, Preamble, ConnectionPurpose, RejectReason, DuplicateProcess, cluster_name_hash};
 use super::stream::PeerStream;
-use crate::supervision::{Actor, ActorError, Own};
-use crate::tls::{self, Tls, Wire};
+use crate::supervision::{Actor, ActorError, SelfRef};
+use crate::tls::{self, Tls, MaybeTlsStream};
 
 /// A message to the connector.
 #[derive(Debug)]
@@ -37,11 +37,11 @@ pub(super) enum ConnectorMessage {
     /// A peer's gateway became unreachable.
     Down(NodeId),
     /// A peer asks to be dialled.
-    Knocked(NodeId),
+    DialRequested(NodeId),
     /// The backoff before the next attempt has elapsed.
-    Again(NodeId),
+    Retry(NodeId),
     /// An attempt finished. A successful dial yields the connection, and a knock yields `None`.
-    Tried(NodeId, Result<Option<Wire<TcpStream>>, DialError>),
+    AttemptFinished(NodeId, Result<Option<MaybeTlsStream<TcpStream>>, DialError>),
     /// A peer was added, was removed, or changed its address.
     PeersChanged,
 }
@@ -53,85 +53,85 @@ pub(super) enum DialError {
     Io(#[from] io::Error),
     /// Connecting or exchanging the preamble timed out.
     #[error("no response within {DIAL_DEADLINE:?}")]
-    Deadline,
+    Timeout,
     /// The TLS handshake failed.
     #[error("TLS: {0}")]
     Tls(String),
     /// The peer rejected the preamble.
     #[error("connection rejected: {0}")]
-    Turned(Box<str>),
+    Rejected(Box<str>),
     /// The peer is already connected to another process with this node's ID.
     #[error("connection rejected: another process with this node ID is running at {0}")]
-    Twin(String),
+    DuplicateProcess(String),
 }
 
 #[derive(Debug)]
 pub(super) struct ConnectorActor;
 
 #[derive(Default)]
-struct Peer {
+struct DialState {
     address: String,
     connected: bool,
     /// Whether a dial or knock is in progress.
     trying: bool,
     /// Whether an outgoing connection is in its session handshake.
-    greeting: bool,
+    handshaking: bool,
     attempts: u32,
-    again: Option<JoinHandle<()>>,
+    retry_timer: Option<JoinHandle<()>>,
 }
 
 /// The state of the connector. Lost on restart.
 pub(super) struct ConnectorState {
-    shared: Arc<Shared>,
-    peers: BTreeMap<NodeId, Peer>,
+    shared: Arc<TransportShared>,
+    peers: BTreeMap<NodeId, DialState>,
     listening: JoinHandle<()>,
-    following: JoinHandle<()>,
+    peer_watcher: JoinHandle<()>,
 }
 
 impl Drop for ConnectorState {
     fn drop(&mut self) {
         self.listening.abort();
-        self.following.abort();
+        self.peer_watcher.abort();
     }
 }
 
 impl Actor for ConnectorActor {
     type Message = ConnectorMessage;
-    type Arguments = Arc<Shared>;
+    type Arguments = Arc<TransportShared>;
     type State = ConnectorState;
 
     async fn pre_start(
         &self,
-        myself: &Own<ConnectorMessage>,
-        shared: Arc<Shared>,
+        myself: &SelfRef<ConnectorMessage>,
+        shared: Arc<TransportShared>,
     ) -> Result<ConnectorState, ActorError> {
         let listen_at = shared.config.listen;
         let listener = TcpListener::bind(listen_at)
             .await
             .map_err(|error| format!("cannot listen for peers at {listen_at}: {error}"))?;
         let listening = tokio::spawn(listen(listener, Arc::clone(&shared), myself.clone()));
-        let (mut known, follower) = (shared.links.known(), myself.clone());
-        let following = tokio::spawn(async move {
+        let (mut known, follower) = (shared.links.subscribe_peers(), myself.clone());
+        let peer_watcher = tokio::spawn(async move {
             while known.changed().await.is_ok() && follower.cast(ConnectorMessage::PeersChanged).is_ok() {}
         });
-        let mut state = ConnectorState { shared, peers: BTreeMap::new(), listening, following };
-        state.follow(myself);
+        let mut state = ConnectorState { shared, peers: BTreeMap::new(), listening, peer_watcher };
+        state.update_peers(myself);
         Ok(state)
     }
 
     async fn handle(
         &self,
-        myself: &Own<ConnectorMessage>,
+        myself: &SelfRef<ConnectorMessage>,
         message: ConnectorMessage,
         state: &mut ConnectorState,
     ) -> Result<(), ActorError> {
         match message {
             ConnectorMessage::Up(node) => state.up(node),
             ConnectorMessage::Down(node) => state.down(myself, node),
-            ConnectorMessage::Knocked(node) => state.knocked(myself, node),
-            ConnectorMessage::Again(node) => state.attempt(myself, node),
-            ConnectorMessage::Tried(node, outcome) => state.tried(myself, node, outcome),
-            ConnectorMessage::PeersChanged => state.follow(myself),
+            ConnectorMessage::DialRequested(node) => state.dial_requested(myself, node),
+            ConnectorMessage::Retry(node) => state.attempt(myself, node),
+            ConnectorMessage::AttemptFinished(node, outcome) => state.attempt_finished(myself, node, outcome),
+            ConnectorMessage::PeersChanged => state.update_peers(myself),
         }
         Ok(())
     }
@@ -139,13 +139,13 @@ impl Actor for ConnectorActor {
 
 impl ConnectorState {
     /// Disconnects removed peers, and immediately dials peers that are new or have a new address.
-    fn follow(&mut self, myself: &Own<ConnectorMessage>) {
-        self.shared.part_with_strangers();
-        let addresses = self.shared.links.known().borrow().addresses();
+    fn update_peers(&mut self, myself: &SelfRef<ConnectorMessage>) {
+        self.shared.disconnect_removed_peers();
+        let addresses = self.shared.links.subscribe_peers().borrow().addresses();
         self.peers.retain(|node, _| addresses.contains_key(node));
         for (node, address) in addresses {
             let connected = self.shared.route(node).is_some();
-            let peer = self.peers.entry(node).or_insert_with(|| Peer { connected, ..Peer::default() });
+            let peer = self.peers.entry(node).or_insert_with(|| DialState { connected, ..DialState::default() });
             if peer.address != address {
                 (peer.address, peer.attempts) = (address, 0);
                 self.attempt(myself, node);
@@ -155,48 +155,48 @@ impl ConnectorState {
 
     fn up(&mut self, node: NodeId) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
-        (peer.connected, peer.greeting, peer.attempts) = (true, false, 0);
-        if let Some(again) = peer.again.take() {
+        (peer.connected, peer.handshaking, peer.attempts) = (true, false, 0);
+        if let Some(again) = peer.retry_timer.take() {
             again.abort();
         }
     }
 
-    fn down(&mut self, myself: &Own<ConnectorMessage>, node: NodeId) {
+    fn down(&mut self, myself: &SelfRef<ConnectorMessage>, node: NodeId) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
-        (peer.connected, peer.greeting) = (false, false);
-        self.try_later(myself, node, None);
+        (peer.connected, peer.handshaking) = (false, false);
+        self.schedule_retry(myself, node, None);
     }
 
     /// Ignores knocks during a handshake, because a process that resumes from a pause finds many of them queued.
-    fn knocked(&mut self, myself: &Own<ConnectorMessage>, node: NodeId) {
-        if self.peers.get(&node).is_some_and(|peer| !peer.greeting) {
+    fn dial_requested(&mut self, myself: &SelfRef<ConnectorMessage>, node: NodeId) {
+        if self.peers.get(&node).is_some_and(|peer| !peer.handshaking) {
             self.attempt(myself, node);
         }
     }
 
-    fn attempt(&mut self, myself: &Own<ConnectorMessage>, node: NodeId) {
+    fn attempt(&mut self, myself: &SelfRef<ConnectorMessage>, node: NodeId) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         if peer.connected || peer.trying {
             return;
         }
-        if let Some(again) = peer.again.take() {
+        if let Some(again) = peer.retry_timer.take() {
             again.abort();
         }
-        (peer.trying, peer.greeting) = (true, false);
+        (peer.trying, peer.handshaking) = (true, false);
         let (shared, address, myself) = (Arc::clone(&self.shared), peer.address.clone(), myself.clone());
         tokio::spawn(async move {
             let dialling = dial(&shared, node, &address);
-            let outcome = tokio::time::timeout(DIAL_DEADLINE, dialling).await.unwrap_or(Err(DialError::Deadline));
+            let outcome = tokio::time::timeout(DIAL_DEADLINE, dialling).await.unwrap_or(Err(DialError::Timeout));
             // The connector may have stopped in the meantime.
-            let _ = myself.cast(ConnectorMessage::Tried(node, outcome));
+            let _ = myself.cast(ConnectorMessage::AttemptFinished(node, outcome));
         });
     }
 
-    fn tried(
+    fn attempt_finished(
         &mut self,
-        myself: &Own<ConnectorMessage>,
+        myself: &SelfRef<ConnectorMessage>,
         node: NodeId,
-        outcome: Result<Option<Wire<TcpStream>>, DialError>,
+        outcome: Result<Option<MaybeTlsStream<TcpStream>>, DialError>,
     ) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         peer.trying = false;
@@ -206,8 +206,8 @@ impl ConnectorState {
         match outcome {
             // Allow time for the handshake, or for the peer to dial back.
             Ok(dialled) => {
-                peer.greeting = dialled.is_some();
-                self.try_later(myself, node, Some(2 * DIAL_DEADLINE));
+                peer.handshaking = dialled.is_some();
+                self.schedule_retry(myself, node, Some(2 * DIAL_DEADLINE));
                 if let Some(wire) = dialled {
                     hand_over(&self.shared, wire, node, false);
                 }
@@ -215,53 +215,53 @@ impl ConnectorState {
             Err(error) => {
                 let why = format!("{}: {error}", peer.address);
                 tracing::debug!(%node, error = %why, "cannot connect to peer");
-                self.shared.links.unconnected(node, &why);
+                self.shared.links.connection_failed(node, &why);
                 if matches!(&error, DialError::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused) {
-                    self.shared.links.gone(node);
+                    self.shared.links.connection_refused(node);
                 }
-                if let DialError::Twin(address) = error {
-                    self.shared.links.has_twin(address);
+                if let DialError::DuplicateProcess(address) = error {
+                    self.shared.links.report_duplicate_process(address);
                 }
-                self.try_later(myself, node, None);
+                self.schedule_retry(myself, node, None);
             }
         }
     }
 
     /// Schedules the next attempt after `wait`, or else after an exponential backoff with up to 50% jitter.
-    fn try_later(&mut self, myself: &Own<ConnectorMessage>, node: NodeId, wait: Option<Duration>) {
+    fn schedule_retry(&mut self, myself: &SelfRef<ConnectorMessage>, node: NodeId, wait: Option<Duration>) {
         let random = &self.shared.config.random;
         let Some(peer) = self.peers.get_mut(&node) else { return };
         let wait = wait.unwrap_or_else(|| {
             let (first, longest) = REDIAL_BACKOFF;
             let full = first.saturating_mul(1 << peer.attempts.min(16)).min(longest);
             peer.attempts += 1;
-            let jitter = u32::try_from(random.draw() % 512).expect("below 512");
+            let jitter = u32::try_from(random.next_u64() % 512).expect("below 512");
             full / 2 + full / 1_024 * jitter
         });
-        if let Some(before) = peer.again.replace(myself.cast_after(wait, ConnectorMessage::Again(node))) {
+        if let Some(before) = peer.retry_timer.replace(myself.cast_after(wait, ConnectorMessage::Retry(node))) {
             before.abort();
         }
     }
 }
 
 /// Connects to a peer and sends the preamble. Returns the connection if this node has the lower ID; otherwise this is a knock.
-async fn dial(shared: &Shared, peer: NodeId, address: &str) -> Result<Option<Wire<TcpStream>>, DialError> {
+async fn dial(shared: &TransportShared, peer: NodeId, address: &str) -> Result<Option<MaybeTlsStream<TcpStream>>, DialError> {
     let config = &shared.config;
-    let purpose = if config.node < peer { Purpose::Session } else { Purpose::Knock };
-    let mut wire = reach(config.tls.as_ref(), peer, address).await?;
-    let cluster = cluster_number(&config.cluster);
+    let purpose = if config.node < peer { ConnectionPurpose::Session } else { ConnectionPurpose::Knock };
+    let mut wire = connect_with_tls_fallback(config.tls.as_ref(), peer, address).await?;
+    let cluster = cluster_name_hash(&config.cluster);
     wire.write_all(&Preamble { purpose, from: config.node, to: peer, cluster }.encode()).await?;
     wire.flush().await?;
     // A rejection of our certificate surfaces on this read, because the server verifies it after our side of the handshake is done.
-    let verdict = wire.read_u8().await.map_err(of_tls);
-    if let Some(turned) = Turned::of(verdict?) {
-        return Err(match Twin::read(&mut wire).await {
+    let verdict = wire.read_u8().await.map_err(to_dial_error);
+    if let Some(reason) = RejectReason::from_code(verdict?) {
+        return Err(match DuplicateProcess::read(&mut wire).await {
             // A delayed knock can arrive after this process has connected, so the reported duplicate may be this process itself.
-            Ok(twin) if twin.boot != config.boot => DialError::Twin(twin.address),
-            Ok(_) | Err(_) => DialError::Turned(turned.to_string().into()),
+            Ok(twin) if twin.boot != config.boot => DialError::DuplicateProcess(twin.address),
+            Ok(_) | Err(_) => DialError::Rejected(reason.to_string().into()),
         });
     }
-    Ok((purpose == Purpose::Session).then_some(wire))
+    Ok((purpose == ConnectionPurpose::Session).then_some(wire))
 }
 
 async fn connect(address: &str) -> io::Result<TcpStream> {
@@ -271,30 +271,30 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
 }
 
 /// Connects to a peer. In `TlsMode::Both`, falls back to plaintext for peers that have not migrated to TLS yet.
-async fn reach(tls: Option<&Tls>, peer: NodeId, address: &str) -> Result<Wire<TcpStream>, DialError> {
+async fn connect_with_tls_fallback(tls: Option<&Tls>, peer: NodeId, address: &str) -> Result<MaybeTlsStream<TcpStream>, DialError> {
     let stream = connect(address).await?;
-    let Some(tls) = tls.filter(|tls| tls.of_nodes() != TlsMode::Off) else { return Ok(Wire::Plain(stream)) };
+    let Some(tls) = tls.filter(|tls| tls.node_mode() != TlsMode::Off) else { return Ok(MaybeTlsStream::Plain(stream)) };
     match tls.dial(peer, stream).await {
-        Ok(stream) => Ok(Wire::Tls(Box::new(stream))),
-        Err(error) if tls.of_nodes() == TlsMode::Both && !is_of_certificates(&error) => {
-            Ok(Wire::Plain(connect(address).await?))
+        Ok(stream) => Ok(MaybeTlsStream::Tls(Box::new(stream))),
+        Err(error) if tls.node_mode() == TlsMode::Both && !is_certificate_error(&error) => {
+            Ok(MaybeTlsStream::Plain(connect(address).await?))
         }
-        Err(error) => Err(of_tls(error)),
+        Err(error) => Err(to_dial_error(error)),
     }
 }
 
 /// Converts an I/O error, using `DialError::Tls` if TLS caused it.
-fn of_tls(error: io::Error) -> DialError {
-    tls::in_words(&error).map_or(DialError::Io(error), DialError::Tls)
+fn to_dial_error(error: io::Error) -> DialError {
+    tls::describe_handshake_error(&error).map_or(DialError::Io(error), DialError::Tls)
 }
 
 /// Returns true if both ends support TLS but one rejected the other's certificate.
-fn is_of_certificates(error: &io::Error) -> bool {
-    let said: Option<&rustls::Error> = error.get_ref().and_then(|said| said.downcast_ref());
-    said.is_some_and(|said| matches!(said, rustls::Error::InvalidCertificate(_) | rustls::Error::AlertReceived(_)))
+fn is_certificate_error(error: &io::Error) -> bool {
+    let cause: Option<&rustls::Error> = error.get_ref().and_then(|cause| cause.downcast_ref());
+    cause.is_some_and(|cause| matches!(cause, rustls::Error::InvalidCertificate(_) | rustls::Error::AlertReceived(_)))
 }
 
-fn hand_over(shared: &Shared, wire: Wire<TcpStream>, peer: NodeId, is_server: bool) {
+fn hand_over(shared: &TransportShared, wire: MaybeTlsStream<TcpStream>, peer: NodeId, is_server: bool) {
     if let Some(sessions) = shared.sessions() {
         let stream = PeerStream::new(wire, peer, is_server);
         // If `sessions` is restarting, the connection is dropped and dialled again later.
@@ -303,7 +303,7 @@ fn hand_over(shared: &Shared, wire: Wire<TcpStream>, peer: NodeId, is_server: bo
 }
 
 /// Accepts connections, limiting how many may be waiting to identify themselves.
-async fn listen(listener: TcpListener, shared: Arc<Shared>, connector: Own<ConnectorMessage>) {
+async fn listen(listener: TcpListener, shared: Arc<TransportShared>, connector: SelfRef<ConnectorMessage>) {
     let arrivals = Arc::new(Semaphore::new(PEER_ARRIVALS_MAX));
     loop {
         let Ok(permit) = Arc::clone(&arrivals).acquire_owned().await else { return };
@@ -317,7 +317,7 @@ async fn listen(listener: TcpListener, shared: Arc<Shared>, connector: Own<Conne
         };
         let (shared, connector) = (Arc::clone(&shared), connector.clone());
         tokio::spawn(async move {
-            let welcoming = welcome(stream, &shared, &connector);
+            let welcoming = handle_incoming(stream, &shared, &connector);
             match tokio::time::timeout(DIAL_DEADLINE, welcoming).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error @ DialError::Tls(_))) => {
@@ -332,32 +332,32 @@ async fn listen(listener: TcpListener, shared: Arc<Shared>, connector: Own<Conne
 }
 
 /// Performs the TLS handshake if the client starts one. Returns the stream as the inner `Err` if it is plaintext and TLS is required.
-async fn greet(tls: Option<&Tls>, stream: TcpStream) -> Result<Result<Wire<TcpStream>, TcpStream>, DialError> {
+async fn negotiate_tls(tls: Option<&Tls>, stream: TcpStream) -> Result<Result<MaybeTlsStream<TcpStream>, TcpStream>, DialError> {
     stream.set_nodelay(true)?;
-    let Some(tls) = tls.filter(|tls| tls.of_nodes() != TlsMode::Off) else { return Ok(Ok(Wire::Plain(stream))) };
+    let Some(tls) = tls.filter(|tls| tls.node_mode() != TlsMode::Off) else { return Ok(Ok(MaybeTlsStream::Plain(stream))) };
     let mut first = [0];
     stream.peek(&mut first).await?;
     if first[0] == tls::FIRST_BYTE {
-        let stream = tls.accept_node(stream).await.map_err(of_tls)?;
-        return Ok(Ok(Wire::Tls(Box::new(stream))));
+        let stream = tls.accept_node(stream).await.map_err(to_dial_error)?;
+        return Ok(Ok(MaybeTlsStream::Tls(Box::new(stream))));
     }
-    Ok(if tls.of_nodes() == TlsMode::Only { Err(stream) } else { Ok(Wire::Plain(stream)) })
+    Ok(if tls.node_mode() == TlsMode::Only { Err(stream) } else { Ok(MaybeTlsStream::Plain(stream)) })
 }
 
 /// Reads and validates the preamble of an incoming connection, then accepts it or responds with a rejection code.
-async fn welcome(stream: TcpStream, shared: &Shared, connector: &Own<ConnectorMessage>) -> Result<(), DialError> {
-    let mut wire = match greet(shared.config.tls.as_ref(), stream).await? {
+async fn handle_incoming(stream: TcpStream, shared: &TransportShared, connector: &SelfRef<ConnectorMessage>) -> Result<(), DialError> {
+    let mut wire = match negotiate_tls(shared.config.tls.as_ref(), stream).await? {
         Ok(wire) => wire,
-        Err(plain) => return turn_away(Wire::Plain(plain), Turned::Plain).await,
+        Err(plain) => return reject(MaybeTlsStream::Plain(plain), RejectReason::TlsRequired).await,
     };
     let mut bytes = [0; PREAMBLE_BYTES];
     wire.read_exact(&mut bytes).await?;
-    let judged = Preamble::decode(&bytes).and_then(|preamble| judge(shared, preamble));
-    let preamble = match judged.and_then(|preamble| prove(shared, &wire, preamble)) {
+    let validated = Preamble::decode(&bytes).and_then(|preamble| validate_preamble(shared, preamble));
+    let preamble = match validated.and_then(|preamble| verify_certificate_name(shared, &wire, preamble)) {
         Ok(preamble) => preamble,
-        Err(turned) => return turn_away(wire, turned).await,
+        Err(reason) => return reject(wire, reason).await,
     };
-    if let Some(twin) = twin_of(shared, preamble.from).await {
+    if let Some(twin) = find_duplicate_process(shared, preamble.from).await {
         wire.write_all(&twin.encode()).await?;
         wire.flush().await?;
         tracing::warn!(node = %preamble.from, runs_at = twin.address, "rejected a second process with the same node ID");
@@ -366,38 +366,38 @@ async fn welcome(stream: TcpStream, shared: &Shared, connector: &Own<ConnectorMe
     wire.write_u8(0).await?;
     wire.flush().await?;
     match preamble.purpose {
-        Purpose::Session => hand_over(shared, wire, preamble.from, true),
+        ConnectionPurpose::Session => hand_over(shared, wire, preamble.from, true),
         // If the connector has stopped, it dials anyway when it restarts.
-        Purpose::Knock => drop(connector.cast(ConnectorMessage::Knocked(preamble.from))),
+        ConnectionPurpose::Knock => drop(connector.cast(ConnectorMessage::DialRequested(preamble.from))),
     }
     Ok(())
 }
 
-async fn turn_away(mut wire: Wire<TcpStream>, turned: Turned) -> Result<(), DialError> {
-    wire.write_u8(turned as u8).await?;
+async fn reject(mut wire: MaybeTlsStream<TcpStream>, reason: RejectReason) -> Result<(), DialError> {
+    wire.write_u8(reason as u8).await?;
     wire.flush().await?;
     let from = wire.stream().peer_addr().map_or_else(|_| String::new(), |from| from.to_string());
-    tracing::warn!(from, reason = turned.of_us(), "rejected a connection from a node");
+    tracing::warn!(from, reason = reason.local_message(), "rejected a connection from a node");
     Ok(())
 }
 
 /// Checks that the peer's certificate, if any, matches the node ID in the preamble.
-fn prove(shared: &Shared, wire: &Wire<TcpStream>, preamble: Preamble) -> Result<Preamble, Turned> {
+fn verify_certificate_name(shared: &TransportShared, wire: &MaybeTlsStream<TcpStream>, preamble: Preamble) -> Result<Preamble, RejectReason> {
     let (Some(tls), Some(certificate)) = (&shared.config.tls, wire.certificate()) else { return Ok(preamble) };
-    if tls.names(certificate, preamble.from) { Ok(preamble) } else { Err(Turned::WrongCertificate) }
+    if tls.is_certificate_of(certificate, preamble.from) { Ok(preamble) } else { Err(RejectReason::WrongCertificate) }
 }
 
 /// Probes the process already connected as `node`. Returns it if it is alive, or `None` once the new connection may replace it.
-async fn twin_of(shared: &Shared, node: NodeId) -> Option<Twin> {
+async fn find_duplicate_process(shared: &TransportShared, node: NodeId) -> Option<DuplicateProcess> {
     let mut sign = shared.links.probe(node);
     let mut answered = None;
     loop {
         // A connected process whose handshake was rejected (it has another data directory) must not lock out the real node.
-        let route = shared.route(node).filter(|_| shared.links.accepts(node));
-        match Arrival::of(route.is_some(), answered.is_some()) {
-            Arrival::Welcome => return None,
-            Arrival::Twin => return Some(Twin { boot: answered?, address: route?.address }),
-            Arrival::Waits => {}
+        let route = shared.route(node).filter(|_| shared.links.is_connected(node));
+        match ArrivalDecision::of(route.is_some(), answered.is_some()) {
+            ArrivalDecision::Accept => return None,
+            ArrivalDecision::Duplicate => return Some(DuplicateProcess { boot: answered?, address: route?.address }),
+            ArrivalDecision::Wait => {}
         }
         tokio::select! {
             biased;
@@ -408,17 +408,17 @@ async fn twin_of(shared: &Shared, node: NodeId) -> Option<Twin> {
     }
 }
 
-fn judge(shared: &Shared, preamble: Preamble) -> Result<Preamble, Turned> {
+fn validate_preamble(shared: &TransportShared, preamble: Preamble) -> Result<Preamble, RejectReason> {
     let config = &shared.config;
     let lower = preamble.from < config.node;
-    if preamble.cluster != cluster_number(&config.cluster) {
-        Err(Turned::WrongCluster)
+    if preamble.cluster != cluster_name_hash(&config.cluster) {
+        Err(RejectReason::WrongCluster)
     } else if preamble.to != config.node {
-        Err(Turned::WrongNode)
-    } else if !shared.links.knows(preamble.from) {
-        Err(Turned::UnknownNode)
-    } else if lower != (preamble.purpose == Purpose::Session) {
-        Err(Turned::WrongWay)
+        Err(RejectReason::WrongNode)
+    } else if !shared.links.is_peer(preamble.from) {
+        Err(RejectReason::UnknownNode)
+    } else if lower != (preamble.purpose == ConnectionPurpose::Session) {
+        Err(RejectReason::WrongDirection)
     } else {
         Ok(preamble)
     }

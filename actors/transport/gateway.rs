@@ -78,9 +78,9 @@ impl Actor for GatewayActor {
         links: &mut Links,
     ) -> Result<(), ActorProcessingErr> {
         match message {
-            GatewayMessage::Frame(frame) => links.frame(frame),
+            GatewayMessage::Frame(frame) => links.receive_frame(frame),
             // Pass on an empty header, so that the message is counted and logged like any malformed frame.
-            GatewayMessage::Unknown => links.frame(Frame { header: Bytes::new(), payload: Bytes::new() }),
+            GatewayMessage::Unknown => links.receive_frame(Frame { header: Bytes::new(), payload: Bytes::new() }),
         }
         Ok(())
     }

@@ -37,14 +37,14 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Instant;
 
-use millpond::id::{Boot, NodeId};
+use millpond::id::{BootId, NodeId};
 use millpond::limits::LINK_SUSPECT_AFTER;
 use ractor::ActorRef;
 use ractor_cluster::{NodeServerMessage, NodeSessionMessage};
 
 use crate::env::{Frame, PeerLink, Random};
 use crate::links::{Links, SUPERVISOR};
-use crate::supervision::{Address, ChildSpec, Restart, TreeHandle};
+use crate::supervision::{Address, ChildSpec, RestartPolicy, TreeHandle};
 use crate::tls::Tls;
 
 use connector::{ConnectorActor, ConnectorMessage};
@@ -52,14 +52,14 @@ use gateway::{GatewayActor, GatewayMessage};
 use sessions::{SessionsActor, SessionsArguments};
 
 /// The reason given when closing the session of a removed peer.
-const NO_PEER: &str = "the node is no longer a peer";
+const PEER_REMOVED: &str = "the node is no longer a peer";
 
 /// The transport's identity, listen address and security settings.
 #[derive(Clone, Debug)]
 pub struct TransportConfig {
     pub node: NodeId,
     /// The boot number of this process.
-    pub boot: Boot,
+    pub boot: BootId,
     /// The cluster name. Nodes of other clusters are rejected.
     pub cluster: String,
     /// Must be the same on all nodes of the cluster.
@@ -72,7 +72,7 @@ pub struct TransportConfig {
 
 /// The session and remote gateway through which a peer is reached.
 #[derive(Clone, Debug)]
-struct Route {
+struct PeerRoute {
     session: ActorRef<NodeSessionMessage>,
     gateway: ActorRef<GatewayMessage>,
     address: String,
@@ -82,27 +82,27 @@ struct Route {
 
 /// State shared by the three transport actors: the routes to peers and the current `sessions` actor. Written when a connection opens or
 /// closes.
-struct Shared {
+struct TransportShared {
     config: TransportConfig,
     links: Links,
-    routes: RwLock<BTreeMap<NodeId, Route>>,
+    routes: RwLock<BTreeMap<NodeId, PeerRoute>>,
     sessions: RwLock<Option<ActorRef<NodeServerMessage>>>,
     /// The next session number. It identifies a session's remote actors, so it must stay unique across restarts of `sessions`.
     session_number: AtomicU64,
 }
 
-impl fmt::Debug for Shared {
+impl fmt::Debug for TransportShared {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Shared").field("config", &self.config).finish_non_exhaustive()
     }
 }
 
-impl Shared {
-    fn route(&self, peer: NodeId) -> Option<Route> {
+impl TransportShared {
+    fn route(&self, peer: NodeId) -> Option<PeerRoute> {
         self.routes.read().unwrap_or_else(PoisonError::into_inner).get(&peer).cloned()
     }
 
-    fn set_route(&self, peer: NodeId, route: Option<Route>) {
+    fn set_route(&self, peer: NodeId, route: Option<PeerRoute>) {
         let mut routes = self.routes.write().unwrap_or_else(PoisonError::into_inner);
         match route {
             Some(route) => drop(routes.insert(peer, route)),
@@ -115,15 +115,15 @@ impl Shared {
     }
 
     /// Closes the connections to nodes that are no longer peers.
-    fn part_with_strangers(&self) {
+    fn disconnect_removed_peers(&self) {
         let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
-        for (_, route) in routes.iter().filter(|(node, _)| !self.links.knows(**node)) {
-            route.session.stop(Some(NO_PEER.to_owned()));
+        for (_, route) in routes.iter().filter(|(node, _)| !self.links.is_peer(**node)) {
+            route.session.stop(Some(PEER_REMOVED.to_owned()));
         }
     }
 }
 
-impl PeerLink for Shared {
+impl PeerLink for TransportShared {
     fn send(&self, to: NodeId, frame: Frame) {
         let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(route) = routes.get(&to) {
@@ -143,7 +143,7 @@ impl PeerLink for Shared {
 /// The transport of one node.
 #[derive(Debug)]
 pub struct Transport {
-    shared: Arc<Shared>,
+    shared: Arc<TransportShared>,
     connector: Address<ConnectorMessage>,
     tree: TreeHandle,
 }
@@ -151,14 +151,14 @@ pub struct Transport {
 impl Transport {
     /// Creates a transport that delivers incoming frames to `links`. It is inactive until the actors from [`Self::specs`] start.
     pub fn new(config: TransportConfig, tree: &TreeHandle, links: &Links) -> Self {
-        let shared = Shared {
+        let shared = TransportShared {
             config,
             links: links.clone(),
             routes: RwLock::default(),
             sessions: RwLock::default(),
             session_number: AtomicU64::new(1),
         };
-        let connector = tree.seat("connector", Some(SUPERVISOR));
+        let connector = tree.register("connector", Some(SUPERVISOR));
         Self { shared: Arc::new(shared), connector, tree: tree.clone() }
     }
 
@@ -171,16 +171,16 @@ impl Transport {
     pub fn specs(&self) -> Vec<ChildSpec> {
         let links = self.shared.links.clone();
         let gateway =
-            ChildSpec::plain(self.tree.plain("gateway", Some(SUPERVISOR)), Restart::VITAL, move |_, supervisor| {
+            ChildSpec::plain(self.tree.register_plain("gateway", Some(SUPERVISOR)), RestartPolicy::VITAL, move |_, supervisor| {
                 GatewayActor::spawn(links.clone(), supervisor)
             });
         let arguments = SessionsArguments { shared: Arc::clone(&self.shared), connector: self.connector.clone() };
         let sessions =
-            ChildSpec::plain(self.tree.plain("sessions", Some(SUPERVISOR)), Restart::VITAL, move |_, supervisor| {
+            ChildSpec::plain(self.tree.register_plain("sessions", Some(SUPERVISOR)), RestartPolicy::VITAL, move |_, supervisor| {
                 SessionsActor::spawn(arguments.clone(), supervisor)
             });
         let shared = Arc::clone(&self.shared);
-        let connector = ChildSpec::new(&self.connector, Restart::VITAL, move || (ConnectorActor, Arc::clone(&shared)));
+        let connector = ChildSpec::new(&self.connector, RestartPolicy::VITAL, move || (ConnectorActor, Arc::clone(&shared)));
         vec![gateway, sessions, connector]
     }
 }

@@ -10,7 +10,7 @@
 
 use std::io;
 
-use millpond::id::{Boot, NodeId};
+use millpond::id::{BootId, NodeId};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use xxhash_rust::xxh3::xxh3_64;
@@ -22,7 +22,7 @@ pub(super) const PREAMBLE_BYTES: usize = 30;
 
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum ConnectionPurpose {
     /// Opens a session.
     Session,
     /// Asks the other node to dial back and open a session.
@@ -32,7 +32,7 @@ pub(super) enum Purpose {
 /// The first message on a connection. Identifies both nodes and the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Preamble {
-    pub(super) purpose: Purpose,
+    pub(super) purpose: ConnectionPurpose,
     pub(super) from: NodeId,
     pub(super) to: NodeId,
     pub(super) cluster: u64,
@@ -40,7 +40,7 @@ pub(super) struct Preamble {
 
 /// The reason a connection was rejected. The error messages are worded for the rejected node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub(super) enum Turned {
+pub(super) enum RejectReason {
     /// The preamble is malformed or has an unsupported version.
     #[error("the peer uses an incompatible protocol version")]
     Version = 1,
@@ -53,38 +53,38 @@ pub(super) enum Turned {
     UnknownNode = 4,
     /// The node with the higher ID dialled, or the one with the lower ID knocked.
     #[error("the peer expects the connection in the opposite direction")]
-    WrongWay = 5,
+    WrongDirection = 5,
     /// A plaintext connection to a node that requires TLS.
     #[error("the peer requires TLS: add a `[tls]` table to this node's configuration")]
-    Plain = 6,
+    TlsRequired = 6,
     /// The connecting node presented another node's certificate.
     #[error("this node's certificate does not match its node ID")]
     WrongCertificate = 7,
 }
 
-impl Turned {
+impl RejectReason {
     /// Returns the reason worded for the log of the rejecting node.
-    pub(super) const fn of_us(self) -> &'static str {
+    pub(super) const fn local_message(self) -> &'static str {
         match self {
             Self::Version => "the peer uses an incompatible protocol version",
             Self::WrongNode => "the peer expected a different node at this address",
             Self::WrongCluster => "the peer belongs to a cluster with a different name",
             Self::UnknownNode => "the peer is unknown to this node",
-            Self::WrongWay => "the peer connected in the wrong direction",
-            Self::Plain => "TLS is required but the peer does not use it: add a `[tls]` table to its configuration",
+            Self::WrongDirection => "the peer connected in the wrong direction",
+            Self::TlsRequired => "TLS is required but the peer does not use it: add a `[tls]` table to its configuration",
             Self::WrongCertificate => "the peer's certificate does not match the node ID it claims",
         }
     }
 
     /// Decodes the response byte. Returns `None` if the connection was accepted. An unknown code counts as a version mismatch.
-    pub(super) const fn of(verdict: u8) -> Option<Self> {
+    pub(super) const fn from_code(verdict: u8) -> Option<Self> {
         match verdict {
             0 => None,
             2 => Some(Self::WrongNode),
             3 => Some(Self::WrongCluster),
             4 => Some(Self::UnknownNode),
-            5 => Some(Self::WrongWay),
-            6 => Some(Self::Plain),
+            5 => Some(Self::WrongDirection),
+            6 => Some(Self::TlsRequired),
             7 => Some(Self::WrongCertificate),
             _ => Some(Self::Version),
         }
@@ -93,22 +93,22 @@ impl Turned {
 
 /// Another process that is already connected with the same node ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Twin {
-    pub(super) boot: Boot,
+pub(super) struct DuplicateProcess {
+    pub(super) boot: BootId,
     pub(super) address: String,
 }
 
-impl Twin {
+impl DuplicateProcess {
     /// Encodes the `UnknownNode` code followed by the duplicate's details. Older builds read only the code.
     pub(super) fn encode(&self) -> Vec<u8> {
         let address = &self.address.as_bytes()[..self.address.len().min(usize::from(u8::MAX))];
         let length = u8::try_from(address.len()).expect("the address was truncated to 255 bytes");
-        [&[Turned::UnknownNode as u8][..], &self.boot.0.to_le_bytes(), &[length], address].concat()
+        [&[RejectReason::UnknownNode as u8][..], &self.boot.0.to_le_bytes(), &[length], address].concat()
     }
 
     /// Reads the details that follow the response byte.
     pub(super) async fn read(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
-        let boot = Boot(from.read_u64_le().await?);
+        let boot = BootId(from.read_u64_le().await?);
         let mut address = vec![0; usize::from(from.read_u8().await?)];
         from.read_exact(&mut address).await?;
         Ok(Self { boot, address: String::from_utf8_lossy(&address).into_owned() })
@@ -116,7 +116,7 @@ impl Twin {
 }
 
 /// Hashes a cluster name for the preamble.
-pub(super) fn cluster_number(name: &str) -> u64 {
+pub(super) fn cluster_name_hash(name: &str) -> u64 {
     xxh3_64(name.as_bytes())
 }
 
@@ -125,26 +125,26 @@ impl Preamble {
         let mut bytes = [0; PREAMBLE_BYTES];
         bytes[..4].copy_from_slice(&MAGIC);
         bytes[4] = VERSION;
-        bytes[5] = u8::from(self.purpose == Purpose::Knock);
+        bytes[5] = u8::from(self.purpose == ConnectionPurpose::Knock);
         bytes[6..14].copy_from_slice(&self.from.0.to_le_bytes());
         bytes[14..22].copy_from_slice(&self.to.0.to_le_bytes());
         bytes[22..].copy_from_slice(&self.cluster.to_le_bytes());
         bytes
     }
 
-    pub(super) fn decode(bytes: &[u8; PREAMBLE_BYTES]) -> Result<Self, Turned> {
+    pub(super) fn decode(bytes: &[u8; PREAMBLE_BYTES]) -> Result<Self, RejectReason> {
         let number = |at: usize| {
             let mut eight = [0; 8];
             eight.copy_from_slice(&bytes[at..at + 8]);
             u64::from_le_bytes(eight)
         };
         let purpose = match bytes[5] {
-            0 => Purpose::Session,
-            1 => Purpose::Knock,
-            _ => return Err(Turned::Version),
+            0 => ConnectionPurpose::Session,
+            1 => ConnectionPurpose::Knock,
+            _ => return Err(RejectReason::Version),
         };
         if bytes[..4] != MAGIC || bytes[4] != VERSION {
-            return Err(Turned::Version);
+            return Err(RejectReason::Version);
         }
         Ok(Self { purpose, from: NodeId(number(6)), to: NodeId(number(14)), cluster: number(22) })
     }
@@ -160,7 +160,7 @@ mod tests {
 
         #[test]
         fn preamble_round_trips(from: u64, to: u64, cluster: u64, knock: bool) {
-            let purpose = if knock { Purpose::Knock } else { Purpose::Session };
+            let purpose = if knock { ConnectionPurpose::Knock } else { ConnectionPurpose::Session };
             let preamble = Preamble { purpose, from: NodeId(from), to: NodeId(to), cluster };
             prop_assert_eq!(Preamble::decode(&preamble.encode()), Ok(preamble));
         }
@@ -173,22 +173,22 @@ mod tests {
 
     #[tokio::test]
     async fn duplicate_process_round_trips_after_a_backward_compatible_code() {
-        let twin = Twin { boot: Boot(u64::MAX - 1), address: "10.0.0.5:3101".to_owned() };
+        let twin = DuplicateProcess { boot: BootId(u64::MAX - 1), address: "10.0.0.5:3101".to_owned() };
         let written = twin.encode();
-        assert_eq!(Turned::of(written[0]), Some(Turned::UnknownNode));
-        assert_eq!(Twin::read(&mut &written[1..]).await.unwrap(), twin);
-        assert!(Twin::read(&mut &written[1..5]).await.is_err() && Twin::read(&mut &[][..]).await.is_err());
-        let far = Twin { address: "a".repeat(300), ..twin };
-        assert_eq!(Twin::read(&mut &far.encode()[1..]).await.unwrap().address.len(), 255);
+        assert_eq!(RejectReason::from_code(written[0]), Some(RejectReason::UnknownNode));
+        assert_eq!(DuplicateProcess::read(&mut &written[1..]).await.unwrap(), twin);
+        assert!(DuplicateProcess::read(&mut &written[1..5]).await.is_err() && DuplicateProcess::read(&mut &[][..]).await.is_err());
+        let far = DuplicateProcess { address: "a".repeat(300), ..twin };
+        assert_eq!(DuplicateProcess::read(&mut &far.encode()[1..]).await.unwrap().address.len(), 255);
     }
 
     #[test]
     fn rejection_codes_round_trip() {
-        let of_tls = [Turned::Plain, Turned::WrongCertificate];
-        let others = [Turned::Version, Turned::WrongNode, Turned::WrongCluster, Turned::UnknownNode, Turned::WrongWay];
+        let of_tls = [RejectReason::TlsRequired, RejectReason::WrongCertificate];
+        let others = [RejectReason::Version, RejectReason::WrongNode, RejectReason::WrongCluster, RejectReason::UnknownNode, RejectReason::WrongDirection];
         for turned in others.into_iter().chain(of_tls) {
-            assert_eq!(Turned::of(turned as u8), Some(turned));
+            assert_eq!(RejectReason::from_code(turned as u8), Some(turned));
         }
-        assert_eq!(Turned::of(0), None);
+        assert_eq!(RejectReason::from_code(0), None);
     }
 }

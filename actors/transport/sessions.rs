@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
-use millpond::id::{Boot, NodeId};
+use millpond::id::{BootId, NodeId};
 use millpond::limits::{DIAL_DEADLINE, FRAME_BYTES_MAX, HANDSHAKES_PER_PEER_MAX};
 use prost::Message;
 use ractor::pg::GroupChangeMessage;
@@ -23,7 +23,7 @@ use ractor_cluster::{ClusterBidiStream, NetworkStream, NodeServerMessage, NodeSe
 use super::connector::ConnectorMessage;
 use super::gateway::GROUP;
 use super::stream::parse_label;
-use super::{NO_PEER, Route, Shared};
+use super::{PEER_REMOVED, PeerRoute, TransportShared};
 use crate::supervision::Address;
 
 /// The allowance for ractor_cluster's envelope around a frame's header and payload.
@@ -46,17 +46,17 @@ struct NodeFlags {
     version: u32,
 }
 
-fn session_name(node: NodeId, boot: Boot) -> String {
+fn session_name(node: NodeId, boot: BootId) -> String {
     format!("millpond-{node}-{boot}")
 }
 
 /// Parses the node ID and boot number from a session name.
-fn parse_name(name: &str) -> Option<(NodeId, Boot)> {
+fn parse_name(name: &str) -> Option<(NodeId, BootId)> {
     let (node, boot) = name.strip_prefix("millpond-")?.split_once('-')?;
-    Some((NodeId(node.parse().ok()?), Boot(boot.parse().ok()?)))
+    Some((NodeId(node.parse().ok()?), BootId(boot.parse().ok()?)))
 }
 
-fn own_name<M: Message + Default>(node: NodeId, boot: Boot) -> M {
+fn own_name<M: Message + Default>(node: NodeId, boot: BootId) -> M {
     let name = session_name(node, boot);
     let message = NodeName { connection_string: name.clone(), name, flags: Some(NodeFlags { version: 1 }) };
     M::decode(message.encode_to_vec().as_slice()).expect("the fields match ractor_cluster's message")
@@ -64,27 +64,27 @@ fn own_name<M: Message + Default>(node: NodeId, boot: Boot) -> M {
 
 #[derive(Clone)]
 pub(super) struct SessionsArguments {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<TransportShared>,
     pub(super) connector: Address<ConnectorMessage>,
 }
 
 pub(super) struct SessionsActor;
 
-struct Session {
+struct PeerSession {
     actor: ActorRef<NodeSessionMessage>,
     /// Distinguishes this session's remote actors from those of other sessions.
     number: u64,
     /// The node ID from the preamble.
     peer: NodeId,
     address: String,
-    boot: Option<Boot>,
+    boot: Option<BootId>,
     authenticated: bool,
     ready: bool,
 }
 
 pub(super) struct SessionsState {
     arguments: SessionsArguments,
-    sessions: BTreeMap<ActorId, Session>,
+    sessions: BTreeMap<ActorId, PeerSession>,
 }
 
 impl SessionsActor {
@@ -107,7 +107,7 @@ impl Actor for SessionsActor {
         ractor::pg::monitor(GROUP.to_owned(), myself.get_cell());
         // The previous incarnation's sessions stopped with it.
         arguments.shared.routes.write().unwrap_or_else(PoisonError::into_inner).clear();
-        for peer in arguments.shared.links.known().borrow().addresses().into_keys() {
+        for peer in arguments.shared.links.subscribe_peers().borrow().addresses().into_keys() {
             let _ = arguments.connector.cast(ConnectorMessage::Down(peer));
         }
         *arguments.shared.sessions.write().unwrap_or_else(PoisonError::into_inner) = Some(myself);
@@ -124,9 +124,9 @@ impl Actor for SessionsActor {
             NodeServerMessage::ConnectionOpenedExternal { stream, is_server } => {
                 state.open(&myself, stream, is_server).await;
             }
-            NodeServerMessage::UpdateSession { actor_id, name } => state.named(actor_id, &name.name),
+            NodeServerMessage::UpdateSession { actor_id, name } => state.check_peer_name(actor_id, &name.name),
             NodeServerMessage::CheckSession { peer_name, reply } => {
-                let verdict = if state.is_welcome(&peer_name.name) {
+                let verdict = if state.may_connect(&peer_name.name) {
                     SessionCheckReply::ThisConnectionContinues
                 } else {
                     SessionCheckReply::OtherConnectionContinues
@@ -160,7 +160,7 @@ impl Actor for SessionsActor {
                 state.ended(session.get_id(), reason.as_deref().unwrap_or("closed"));
             }
             SupervisionEvent::ProcessGroupChanged(GroupChangeMessage::Join(_, _, gateways)) => {
-                state.gateways_came(&gateways);
+                state.add_gateways(&gateways);
             }
             SupervisionEvent::ProcessGroupChanged(GroupChangeMessage::Leave(..))
             | SupervisionEvent::ActorStarted(_)
@@ -179,7 +179,7 @@ impl SessionsState {
     ) {
         let label = stream.peer_label();
         let Some((peer, address)) = label.as_deref().and_then(parse_label) else { return };
-        if !self.arguments.shared.links.knows(peer) {
+        if !self.arguments.shared.links.is_peer(peer) {
             // The peer was removed just after the connection was established.
             return;
         }
@@ -199,7 +199,7 @@ impl SessionsState {
         match Actor::spawn_linked(None, session, stream, myself.get_cell()).await {
             Ok((actor, _ends)) => {
                 stop_unless_ready(actor.clone(), DIAL_DEADLINE);
-                let session = Session { actor, number, peer, address, boot: None, authenticated: false, ready: false };
+                let session = PeerSession { actor, number, peer, address, boot: None, authenticated: false, ready: false };
                 self.sessions.insert(session.actor.get_id(), session);
             }
             Err(error) => tracing::warn!(%peer, %error, "cannot start a peer session"),
@@ -207,25 +207,25 @@ impl SessionsState {
     }
 
     /// Checks that the name in the handshake matches the node ID from the preamble.
-    fn named(&mut self, id: ActorId, name: &str) {
+    fn check_peer_name(&mut self, id: ActorId, name: &str) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
         match parse_name(name) {
             Some((node, boot)) if node == session.peer => session.boot = Some(boot),
             Some(_) | None => {
                 let why = format!("the peer identified itself with the unexpected name {name:?}");
-                self.arguments.shared.links.unconnected(session.peer, &why);
+                self.arguments.shared.links.connection_failed(session.peer, &why);
                 session.actor.stop(Some(why));
             }
         }
     }
 
     /// Returns true if the named node is a peer and no newer incarnation of it is connected.
-    fn is_welcome(&self, name: &str) -> bool {
+    fn may_connect(&self, name: &str) -> bool {
         let Some((node, boot)) = parse_name(name) else { return false };
         let newer = self.sessions.values().any(|session| {
             session.authenticated && session.peer == node && session.boot.is_some_and(|connected| connected > boot)
         });
-        self.arguments.shared.links.knows(node) && !newer
+        self.arguments.shared.links.is_peer(node) && !newer
     }
 
     /// Closes the peer's older sessions. They must be broken, or the peer would not have opened a new one.
@@ -245,26 +245,26 @@ impl SessionsState {
         session.ready = true;
         let number = session.number;
         let members = ractor::pg::get_members(&GROUP.to_owned());
-        let gateways: Vec<_> = members.into_iter().filter(|cell| is_of(cell, number)).collect();
-        self.gateways_came(&gateways);
+        let gateways: Vec<_> = members.into_iter().filter(|cell| belongs_to_session(cell, number)).collect();
+        self.add_gateways(&gateways);
     }
 
     /// Publishes a route for each new remote gateway whose session is ready.
-    fn gateways_came(&mut self, gateways: &[ActorCell]) {
+    fn add_gateways(&mut self, gateways: &[ActorCell]) {
         for gateway in gateways {
-            let session = self.sessions.values().find(|session| session.ready && is_of(gateway, session.number));
+            let session = self.sessions.values().find(|session| session.ready && belongs_to_session(gateway, session.number));
             let Some(session) = session else { continue };
             let (gateway, since) = (gateway.clone().into(), Instant::now());
-            let route = Route { session: session.actor.clone(), gateway, address: session.address.clone(), since };
+            let route = PeerRoute { session: session.actor.clone(), gateway, address: session.address.clone(), since };
             let shared = &self.arguments.shared;
             shared.set_route(session.peer, Some(route));
-            if !shared.links.knows(session.peer) {
+            if !shared.links.is_peer(session.peer) {
                 // Checked after publishing the route, so that the connector sees the route and closes it if the peer is removed later.
-                session.actor.stop(Some(NO_PEER.to_owned()));
+                session.actor.stop(Some(PEER_REMOVED.to_owned()));
                 continue;
             }
             tracing::info!(peer = %session.peer, session = session.number, "connected");
-            shared.links.opened(session.peer);
+            shared.links.connection_opened(session.peer);
             // Safe to lose: the connector reads the routes when it starts.
             let _ = self.arguments.connector.cast(ConnectorMessage::Up(session.peer));
         }
@@ -278,7 +278,7 @@ impl SessionsState {
         } else {
             let hint = "the connection closed during the handshake: the cookies differ, or two nodes have the same ID";
             tracing::warn!(peer = %session.peer, reason = hint, "cannot establish a session with a peer");
-            shared.links.unconnected(session.peer, hint);
+            shared.links.connection_failed(session.peer, hint);
         }
         if shared.route(session.peer).is_some_and(|route| route.session.get_id() == id) {
             shared.set_route(session.peer, None);
@@ -293,7 +293,7 @@ impl SessionsState {
 }
 
 /// Returns true if a remote gateway belongs to the session with this number.
-fn is_of(gateway: &ActorCell, number: u64) -> bool {
+fn belongs_to_session(gateway: &ActorCell, number: u64) -> bool {
     matches!(gateway.get_id(), ActorId::Remote { node_id, .. } if node_id == number)
 }
 
@@ -314,7 +314,7 @@ mod tests {
 
     #[test]
     fn session_name_round_trips() {
-        assert_eq!(parse_name(&session_name(NodeId(3), Boot(77))), Some((NodeId(3), Boot(77))));
+        assert_eq!(parse_name(&session_name(NodeId(3), BootId(77))), Some((NodeId(3), BootId(77))));
         for strange in ["", "millpond-", "millpond-1", "millpond-x-1", "millpond-1-", "other-1-2"] {
             assert_eq!(parse_name(strange), None, "{strange}");
         }

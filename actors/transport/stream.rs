@@ -13,20 +13,20 @@ use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
 
-use crate::tls::Wire;
+use crate::tls::MaybeTlsStream;
 
 const READ_BUFFER_BYTES: usize = 128 << 10;
 
 /// An established connection and the node ID from its preamble.
 pub(super) struct PeerStream {
-    wire: Wire<TcpStream>,
+    wire: MaybeTlsStream<TcpStream>,
     peer: NodeId,
     address: String,
 }
 
 impl PeerStream {
     /// `accepted` is true for an incoming connection. Its source port is ephemeral, so it is left out of the address.
-    pub(super) fn new(wire: Wire<TcpStream>, peer: NodeId, accepted: bool) -> Box<Self> {
+    pub(super) fn new(wire: MaybeTlsStream<TcpStream>, peer: NodeId, accepted: bool) -> Box<Self> {
         let address = wire.stream().peer_addr().map_or_else(
             |_| "an unknown address".to_owned(),
             |address| if accepted { address.ip().to_string() } else { address.to_string() },
@@ -46,15 +46,15 @@ where
     R: AsyncRead + Send + Unpin + 'static,
     W: AsyncWrite + Send + Unpin + 'static,
 {
-    let (read, write) = (Deadline::new(read, PEER_READ_DEADLINE), Deadline::new(write, PEER_WRITE_DEADLINE));
+    let (read, write) = (TimeoutStream::new(read, PEER_READ_DEADLINE), TimeoutStream::new(write, PEER_WRITE_DEADLINE));
     (Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, read)), Box::new(write))
 }
 
 impl ClusterBidiStream for PeerStream {
     fn split(self: Box<Self>) -> (BoxRead, BoxWrite) {
         match self.wire {
-            Wire::Plain(stream) => halves(stream.into_split()),
-            Wire::Tls(stream) => halves(tokio::io::split(*stream)),
+            MaybeTlsStream::Plain(stream) => halves(stream.into_split()),
+            MaybeTlsStream::Tls(stream) => halves(tokio::io::split(*stream)),
         }
     }
 
@@ -65,19 +65,19 @@ impl ClusterBidiStream for PeerStream {
 }
 
 /// Fails an operation that stays pending for longer than `limit`.
-struct Deadline<S> {
+struct TimeoutStream<S> {
     inner: S,
     limit: Duration,
     sleep: Pin<Box<Sleep>>,
     armed: bool,
 }
 
-impl<S> Deadline<S> {
+impl<S> TimeoutStream<S> {
     fn new(inner: S, limit: Duration) -> Self {
         Self { inner, limit, sleep: Box::pin(tokio::time::sleep(limit)), armed: false }
     }
 
-    fn judge<T>(&mut self, context: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn check_timeout<T>(&mut self, context: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if polled.is_ready() {
             self.armed = false;
             return polled;
@@ -96,31 +96,31 @@ impl<S> Deadline<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Deadline<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for TimeoutStream<S> {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let polled = Pin::new(&mut this.inner).poll_read(context, into);
-        this.judge(context, polled)
+        this.check_timeout(context, polled)
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Deadline<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for TimeoutStream<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let polled = Pin::new(&mut this.inner).poll_write(context, bytes);
-        this.judge(context, polled)
+        this.check_timeout(context, polled)
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let polled = Pin::new(&mut this.inner).poll_flush(context);
-        this.judge(context, polled)
+        this.check_timeout(context, polled)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let polled = Pin::new(&mut this.inner).poll_shutdown(context);
-        this.judge(context, polled)
+        this.check_timeout(context, polled)
     }
 }
 
@@ -133,7 +133,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn idle_read_times_out_but_a_slow_one_does_not() {
         let (near, mut far) = tokio::io::duplex(64);
-        let mut near = Deadline::new(near, PEER_READ_DEADLINE);
+        let mut near = TimeoutStream::new(near, PEER_READ_DEADLINE);
         for _ in 0..3 {
             let late = async {
                 tokio::time::sleep(PEER_READ_DEADLINE * 2 / 3).await;
@@ -150,7 +150,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn stalled_write_times_out() {
         let (near, _far) = tokio::io::duplex(64);
-        let mut near = Deadline::new(near, PEER_WRITE_DEADLINE);
+        let mut near = TimeoutStream::new(near, PEER_WRITE_DEADLINE);
         assert_eq!(near.write_all(&[0; 100]).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 }

@@ -11,7 +11,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use millpond::cluster::{Cluster, Command as Change};
+use millpond::cluster::{ClusterState, ClusterCommand as Change};
 use millpond::id::ShardId;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -19,8 +19,8 @@ use super::*;
 use crate::clock::Clock;
 use crate::env::knobs::Knobs;
 use crate::env::{Blocking, Env, Halt};
-use crate::links::tests::{Nothing, admit, agree, formed};
-use crate::links::{Answer, Fault, Inbound, LinksActor, LinksArguments, Method, PeerState};
+use crate::links::tests::{StubEnv, add_node_command, apply_and_publish, single_node_cluster};
+use crate::links::{RpcResponder, Fault, Inbound, LinksActor, LinksArguments, Method, PeerState};
 use crate::supervision::{TreeIdentity, spawn_root};
 use tokio::sync::watch;
 
@@ -31,53 +31,53 @@ const MIB: u64 = 1 << 20;
 
 /// A counter as the source of randomness, which is enough for jitter.
 #[derive(Debug, Default)]
-struct Counted(AtomicU64);
+struct CounterRandom(AtomicU64);
 
-impl Random for Counted {
-    fn draw(&self) -> u64 {
+impl Random for CounterRandom {
+    fn next_u64(&self) -> u64 {
         self.0.fetch_add(97, Ordering::Relaxed)
     }
 }
 
 /// A handler that prints events, counts the bytes of Raft messages, and echoes `Append` requests.
-struct Speaking {
+struct PrintingInbound {
     received: Arc<AtomicU64>,
 }
 
-fn say(line: &str) {
+fn print_event(line: &str) {
     println!("@ {line}");
 }
 
-impl Inbound for Speaking {
+impl Inbound for PrintingInbound {
     fn raft(&self, _: NodeId, batch: Vec<(ShardId, Bytes)>) {
         let bytes: usize = batch.iter().map(|(_, message)| message.len()).sum();
         self.received.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    fn call(&self, _: NodeId, method: Method, body: Bytes, answer: Answer) {
+    fn call(&self, _: NodeId, method: Method, body: Bytes, answer: RpcResponder) {
         answer.send(if method == Method::Append { Ok(body) } else { Err(Fault::application(body)) });
     }
 
-    fn hello(&self, _: NodeId, hello: Bytes) -> Result<(), String> {
+    fn validate_hello(&self, _: NodeId, hello: Bytes) -> Result<(), String> {
         if hello == "good" { Ok(()) } else { Err("bad hello".to_owned()) }
     }
 
-    fn our_hello(&self) -> Bytes {
+    fn local_hello(&self) -> Bytes {
         Bytes::from_static(b"good")
     }
 
-    fn news(&self) -> watch::Receiver<u64> {
+    fn subscribe_hello_changes(&self) -> watch::Receiver<u64> {
         watch::channel(0).1
     }
 
-    fn changed(&self, peer: NodeId, state: PeerState) {
-        say(&format!("changed {peer} {state:?}"));
+    fn peer_state_changed(&self, peer: NodeId, state: PeerState) {
+        print_event(&format!("changed {peer} {state:?}"));
     }
 
-    fn doubted(&self, _: NodeId) {}
+    fn peer_doubted(&self, _: NodeId) {}
 
-    fn restarted(&self, peer: NodeId, _: Boot) {
-        say(&format!("restarted {peer}"));
+    fn peer_restarted(&self, peer: NodeId, _: BootId) {
+        print_event(&format!("restarted {peer}"));
     }
 }
 
@@ -92,17 +92,17 @@ fn transport_child() {
 async fn child(config: &str) {
     let fields: Vec<&str> = config.split(' ').collect();
     let node = NodeId(fields[0].parse().unwrap());
-    let boot = Boot(fields[1].parse().unwrap());
+    let boot = BootId(fields[1].parse().unwrap());
     let addresses = fields[4..].iter().enumerate().map(|(at, address)| (NodeId(at as u64 + 1), (*address).to_owned()));
     let (own, peers): (Vec<_>, Vec<_>) =
         addresses.filter(|(_, address)| address != NOT_CONFIGURED).partition(|(peer, _)| *peer == node);
     let listen = own[0].1.parse().unwrap();
-    let nothing = Arc::new(Nothing);
+    let nothing = Arc::new(StubEnv);
     let clock = Arc::clone(&nothing) as Arc<dyn Clock>;
     let identity = TreeIdentity { node, name: format!("node-{node}"), boot };
     let tree = TreeHandle::new(identity, Arc::clone(&clock), true);
     let links = Links::new(node, &tree, &peers, 0);
-    let random: Arc<dyn Random> = Arc::new(Counted::default());
+    let random: Arc<dyn Random> = Arc::new(CounterRandom::default());
     let config = TransportConfig {
         node,
         boot,
@@ -125,13 +125,13 @@ async fn child(config: &str) {
         knobs: Knobs::default(),
     };
     let received = Arc::new(AtomicU64::new(0));
-    let inbound: Arc<dyn Inbound> = Arc::new(Speaking { received: Arc::clone(&received) });
-    let board = watch::Sender::new(Arc::new(formed(node)));
-    let (links_of, cluster, transport) = (links.clone(), board.subscribe(), transport.specs());
+    let inbound: Arc<dyn Inbound> = Arc::new(PrintingInbound { received: Arc::clone(&received) });
+    let node_state = watch::Sender::new(Arc::new(single_node_cluster(node)));
+    let (links_of, cluster, transport) = (links.clone(), node_state.subscribe(), transport.specs());
     let arguments = LinksArguments { links: links_of, env, inbound, cluster, transport };
     // Print this first, because a running peer may connect before `spawn_root` returns.
-    say("started");
-    let _root = spawn_root(&tree.seat(SUPERVISOR, None), LinksActor, arguments).await.unwrap();
+    print_event("started");
+    let _root = spawn_root(&tree.register(SUPERVISOR, None), LinksActor, arguments).await.unwrap();
     let (lines, mut commands) = tokio::sync::mpsc::unbounded_channel();
     std::thread::spawn(move || {
         for line in std::io::stdin().lines() {
@@ -141,15 +141,15 @@ async fn child(config: &str) {
         }
     });
     while let Some(command) = commands.recv().await {
-        obey(&command, &links, &tree, &board, &received).await;
+        run_command(&command, &links, &tree, &node_state, &received).await;
     }
 }
 
-async fn obey(
+async fn run_command(
     command: &str,
     links: &Links,
     tree: &TreeHandle,
-    board: &watch::Sender<Arc<Cluster>>,
+    node_state: &watch::Sender<Arc<ClusterState>>,
     received: &AtomicU64,
 ) {
     let words: Vec<&str> = command.split(' ').collect();
@@ -158,26 +158,26 @@ async fn obey(
         ["call", peer] => {
             let (body, began) = (Bytes::from(vec![3; 300_000]), Instant::now());
             let answer = links.call(NodeId(peer.parse().unwrap()), Method::Append, body, Duration::from_secs(1)).await;
-            say(&answer.map_or_else(
+            print_event(&answer.map_or_else(
                 |error| format!("call failed {error:?} after {:?}", began.elapsed()),
                 |body| format!("call answered {}", body.len()),
             ));
         }
         ["crash", actor] => {
             tree.crash(actor).unwrap();
-            say("crashed");
+            print_event("crashed");
         }
-        ["received"] => say(&format!("received {}", received.load(Ordering::Relaxed))),
-        ["admit", peer, address] => agree(board, &admit(NodeId(peer.parse().unwrap()), address)),
-        ["remove", peer] => agree(board, &Change::RemoveNode { node: NodeId(peer.parse().unwrap()) }),
-        ["connection"] => say(&format!("connection {:?}", links.peers()[0].connection)),
-        ["reports"] => say(&format!("reports {:?}", links.peers())),
+        ["received"] => print_event(&format!("received {}", received.load(Ordering::Relaxed))),
+        ["admit", peer, address] => apply_and_publish(node_state, &add_node_command(NodeId(peer.parse().unwrap()), address)),
+        ["remove", peer] => apply_and_publish(node_state, &Change::RemoveNode { node: NodeId(peer.parse().unwrap()) }),
+        ["connection"] => print_event(&format!("connection {:?}", links.peers()[0].connection)),
+        ["reports"] => print_event(&format!("reports {:?}", links.peers())),
         ["idle", seconds] => {
             let before = cpu();
             tokio::time::sleep(Duration::from_secs(seconds.parse().unwrap())).await;
-            say(&format!("idle {}", cpu() - before));
+            print_event(&format!("idle {}", cpu() - before));
         }
-        ["cpu"] => say(&format!("cpu {}", cpu())),
+        ["cpu"] => print_event(&format!("cpu {}", cpu())),
         _ => panic!("unknown command {command:?}"),
     }
 }
@@ -202,20 +202,20 @@ async fn bulk(links: Links, peer: NodeId) {
 }
 
 /// A node running in a child process.
-struct Node {
+struct NodeProcess {
     child: Child,
     commands: ChildStdin,
     lines: Receiver<String>,
 }
 
-impl Drop for Node {
+impl Drop for NodeProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-impl Node {
+impl NodeProcess {
     fn start(node: u64, boot: u64, cluster: &str, cookie: &str, addresses: &[String]) -> Self {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "transport::tests::transport_child", "--nocapture", "--test-threads", "1"])
@@ -229,8 +229,8 @@ impl Node {
         std::thread::spawn(move || {
             for line in output.lines().map_while(Result::ok) {
                 // The test harness prints a prefix on the same line as the child's first output.
-                if let Some((_, said)) = line.split_once("@ ")
-                    && send.send(said.to_owned()).is_err()
+                if let Some((_, message)) = line.split_once("@ ")
+                    && send.send(message.to_owned()).is_err()
                 {
                     return;
                 }
@@ -238,23 +238,23 @@ impl Node {
         });
         let commands = child.stdin.take().unwrap();
         let mut node = Self { child, commands, lines };
-        node.hear("started", Duration::from_secs(10));
+        node.wait_for_line("started", Duration::from_secs(10));
         node
     }
 
-    fn tell(&mut self, command: &str) {
+    fn send_command(&mut self, command: &str) {
         writeln!(self.commands, "{command}").unwrap();
     }
 
     /// Waits for a line with the prefix `start`. Returns the line and the time waited.
-    fn hear(&mut self, start: &str, within: Duration) -> (String, Duration) {
+    fn wait_for_line(&mut self, start: &str, within: Duration) -> (String, Duration) {
         let began = Instant::now();
         loop {
             match self.lines.recv_timeout(within.saturating_sub(began.elapsed())) {
                 Ok(line) if line.starts_with(start) => return (line, began.elapsed()),
                 Ok(_) => {}
                 Err(RecvTimeoutError::Timeout) => {
-                    self.tell("reports");
+                    self.send_command("reports");
                     let rest: Vec<String> = std::iter::from_fn(|| self.lines.recv_timeout(WAIT).ok()).collect();
                     panic!("expected {start:?} within {within:?}, got {rest:#?}");
                 }
@@ -264,8 +264,8 @@ impl Node {
     }
 
     fn ask(&mut self, command: &str, start: &str) -> String {
-        self.tell(command);
-        self.hear(start, Duration::from_secs(10)).0
+        self.send_command(command);
+        self.wait_for_line(start, Duration::from_secs(10)).0
     }
 
     fn ask_number(&mut self, command: &str) -> u64 {
@@ -282,11 +282,11 @@ impl Node {
     }
 
     fn connected(&mut self, peer: u64) -> Duration {
-        self.hear(&format!("changed {peer} Connected"), WAIT).1
+        self.wait_for_line(&format!("changed {peer} Connected"), WAIT).1
     }
 
     /// Waits until the node's last connection error contains `why`.
-    fn sees(&mut self, why: &str) {
+    fn wait_for_connection_error(&mut self, why: &str) {
         let began = Instant::now();
         while !self.ask("connection", "connection").contains(why) {
             assert!(began.elapsed() < WAIT, "timed out waiting for the error {why:?}");
@@ -319,11 +319,11 @@ fn addresses(count: usize) -> Vec<String> {
     listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect()
 }
 
-fn start(node: u64, boot: u64, addresses: &[String]) -> Node {
-    Node::start(node, boot, "test", "cookie", addresses)
+fn start(node: u64, boot: u64, addresses: &[String]) -> NodeProcess {
+    NodeProcess::start(node, boot, "test", "cookie", addresses)
 }
 
-fn pair(addresses: &[String]) -> (Node, Node) {
+fn pair(addresses: &[String]) -> (NodeProcess, NodeProcess) {
     let (mut one, mut two) = (start(1, 1, addresses), start(2, 1, addresses));
     one.connected(2);
     two.connected(1);
@@ -333,11 +333,11 @@ fn pair(addresses: &[String]) -> (Node, Node) {
 #[test]
 fn three_processes_connect_and_exchange_calls() {
     let addresses = addresses(3);
-    let mut nodes: Vec<Node> = (1..=3).map(|node| start(node, 1, &addresses)).collect();
+    let mut nodes: Vec<NodeProcess> = (1..=3).map(|node| start(node, 1, &addresses)).collect();
     for (at, node) in nodes.iter_mut().enumerate() {
         let mut missing: Vec<u64> = (1..=3).filter(|peer| *peer != at as u64 + 1).collect();
         while !missing.is_empty() {
-            let (line, _) = node.hear("changed", WAIT);
+            let (line, _) = node.wait_for_line("changed", WAIT);
             missing.retain(|peer| line != format!("changed {peer} Connected"));
         }
     }
@@ -354,12 +354,12 @@ fn killed_process_reconnects_within_two_seconds_whichever_side_dials() {
         two.kill();
         two = start(2, boot, &addresses);
         assert!(two.connected(1) < Duration::from_secs(2));
-        one.hear("restarted 2", WAIT);
+        one.wait_for_line("restarted 2", WAIT);
         one.connected(2);
         one.kill();
         one = start(1, boot, &addresses);
         assert!(one.connected(2) < Duration::from_secs(2));
-        two.hear("restarted 1", WAIT);
+        two.wait_for_line("restarted 1", WAIT);
         two.connected(1);
         assert_eq!(one.ask("call 2", "call"), "call answered 300000");
         assert_eq!(two.ask("call 1", "call"), "call answered 300000");
@@ -370,11 +370,11 @@ fn killed_process_reconnects_within_two_seconds_whichever_side_dials() {
 fn paused_peer_does_not_grow_memory_and_reconnects() {
     let addresses = addresses(2);
     let (mut one, mut two) = pair(&addresses);
-    one.tell("bulk 2");
+    one.send_command("bulk 2");
     two.wait_for_bytes(64 * MIB, Duration::from_secs(30));
     let before = one.resident_bytes();
     two.signal(Signal::STOP);
-    one.hear("changed 2 Suspected", WAIT);
+    one.wait_for_line("changed 2 Suspected", WAIT);
     // The sender keeps queueing bulk data for several seconds. It must report no events in that time.
     assert_eq!(one.lines.recv_timeout(Duration::from_secs(6)), Err(RecvTimeoutError::Timeout));
     let grown = one.resident_bytes().saturating_sub(before);
@@ -392,7 +392,7 @@ fn paused_dialling_node_reconnects() {
     let addresses = addresses(2);
     let (mut one, mut two) = pair(&addresses);
     one.signal(Signal::STOP);
-    two.hear("changed 1 Suspected", WAIT);
+    two.wait_for_line("changed 1 Suspected", WAIT);
     assert!(matches!(two.lines.recv_timeout(Duration::from_secs(4)), Err(RecvTimeoutError::Timeout)));
     one.signal(Signal::CONT);
     assert!(two.connected(1) < Duration::from_secs(3));
@@ -419,12 +419,12 @@ fn wrong_cluster_name_or_cookie_is_rejected_with_a_reason() {
     let addresses = addresses(2);
     let _two = start(2, 1, &addresses);
     let why = |cluster: &str, cookie: &str| {
-        let mut one = Node::start(1, 1, cluster, cookie, &addresses);
+        let mut one = NodeProcess::start(1, 1, cluster, cookie, &addresses);
         let began = Instant::now();
         loop {
-            let said = one.ask("connection", "connection");
-            if said != "connection None" {
-                return said;
+            let message = one.ask("connection", "connection");
+            if message != "connection None" {
+                return message;
             }
             assert!(began.elapsed() < WAIT, "no connection error was reported");
         }
@@ -433,10 +433,10 @@ fn wrong_cluster_name_or_cookie_is_rejected_with_a_reason() {
     assert!(why("test", "other").contains("cookie"));
 }
 
-const STRANGER: &str = "does not know this node";
+const UNKNOWN_NODE_ERROR: &str = "does not know this node";
 
 /// Returns an address list in which only `node` itself is configured.
-fn alone(node: usize, addresses: &[String]) -> Vec<String> {
+fn only_own_address(node: usize, addresses: &[String]) -> Vec<String> {
     let own =
         |(at, address): (usize, &String)| if at + 1 == node { address.clone() } else { NOT_CONFIGURED.to_owned() };
     addresses.iter().enumerate().map(own).collect()
@@ -446,11 +446,11 @@ fn alone(node: usize, addresses: &[String]) -> Vec<String> {
 fn added_node_connects_whichever_side_dials() {
     for (old, new) in [(1, 2), (2, 1)] {
         let addresses = addresses(2);
-        let mut there = start(old, 1, &alone(usize::try_from(old).unwrap(), &addresses));
+        let mut there = start(old, 1, &only_own_address(usize::try_from(old).unwrap(), &addresses));
         let mut comes = start(new, 1, &addresses);
-        comes.sees(STRANGER);
+        comes.wait_for_connection_error(UNKNOWN_NODE_ERROR);
         let address = &addresses[usize::try_from(new).unwrap() - 1];
-        there.tell(&format!("admit {new} {address}"));
+        there.send_command(&format!("admit {new} {address}"));
         assert!(there.connected(new) < Duration::from_secs(2));
         comes.connected(old);
         assert_eq!(there.ask(&format!("call {new}"), "call"), "call answered 300000");
@@ -458,7 +458,7 @@ fn added_node_connects_whichever_side_dials() {
 
         there.ask("crash connector", "crashed");
         comes.kill();
-        there.hear(&format!("changed {new} Suspected"), WAIT);
+        there.wait_for_line(&format!("changed {new} Suspected"), WAIT);
         comes = start(new, 2, &addresses);
         comes.connected(old);
         there.connected(new);
@@ -470,30 +470,30 @@ fn added_node_connects_whichever_side_dials() {
 fn removed_node_is_disconnected_and_cannot_reconnect() {
     for (stays, goes) in [(1, 2), (2, 1)] {
         let addresses = addresses(2);
-        let mut stayer = start(stays, 1, &alone(usize::try_from(stays).unwrap(), &addresses));
-        let mut goer = start(goes, 1, &addresses);
+        let mut remaining = start(stays, 1, &only_own_address(usize::try_from(stays).unwrap(), &addresses));
+        let mut removed = start(goes, 1, &addresses);
         let address = &addresses[usize::try_from(goes).unwrap() - 1];
-        stayer.tell(&format!("admit {goes} {address}"));
-        stayer.connected(goes);
-        goer.connected(stays);
+        remaining.send_command(&format!("admit {goes} {address}"));
+        remaining.connected(goes);
+        removed.connected(stays);
 
-        stayer.tell(&format!("remove {goes}"));
-        stayer.hear(&format!("changed {goes} Closed"), WAIT);
+        remaining.send_command(&format!("remove {goes}"));
+        remaining.wait_for_line(&format!("changed {goes} Closed"), WAIT);
         let unreachable = |node| format!("call failed Unreachable(NodeId({node}))");
         assert!(
-            stayer.ask(&format!("call {goes}"), "call").starts_with(&unreachable(goes)),
+            remaining.ask(&format!("call {goes}"), "call").starts_with(&unreachable(goes)),
             "the removed node should be unreachable"
         );
         // The remaining node closes the session before the removed node's failure detector times out.
-        goer.sees(STRANGER);
-        goer.hear(&format!("changed {stays} Suspected"), WAIT);
-        stayer.ask("crash connector", "crashed");
-        goer.kill();
-        goer = start(goes, 2, &addresses);
-        goer.sees(STRANGER);
-        assert_eq!(stayer.ask("reports", "reports"), "reports []");
+        removed.wait_for_connection_error(UNKNOWN_NODE_ERROR);
+        removed.wait_for_line(&format!("changed {stays} Suspected"), WAIT);
+        remaining.ask("crash connector", "crashed");
+        removed.kill();
+        removed = start(goes, 2, &addresses);
+        removed.wait_for_connection_error(UNKNOWN_NODE_ERROR);
+        assert_eq!(remaining.ask("reports", "reports"), "reports []");
         assert!(
-            goer.ask(&format!("call {stays}"), "call").starts_with(&unreachable(stays)),
+            removed.ask(&format!("call {stays}"), "call").starts_with(&unreachable(stays)),
             "the removed node should have no route"
         );
     }

@@ -1,5 +1,5 @@
 //! Renders a node's supervision tree as text.
 
-mod draw;
+mod render;
 
-pub use draw::{Detail, draw};
+pub use render::{TreeDetail, render};

@@ -7,15 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use millpond::access::{AccessError, Grant, Identity, Rate, Role, TenantLimits, Token, TokenHash};
-use millpond::cluster::Command;
+use millpond::access::{AccessError, Grant, Principal, RateLimit, Role, TenantLimits, Token, TokenHash};
+use millpond::cluster::ClusterCommand;
 use millpond::id::NodeId;
 use millpond::limits::TOKEN_LEASE;
 use tokio::time::{Instant, sleep};
 
-use crate::draw::Dice;
+use crate::generator::SimRng;
 use crate::node::Node;
-use crate::observe::Observed;
+use crate::observe::Observer;
 
 /// The rate-limited tenant.
 const TENANT: &str = "limited";
@@ -24,14 +24,14 @@ const PAUSE_MS: u64 = 400;
 
 /// The token and limit changes that the cluster has acknowledged to operators.
 #[derive(Debug, Default)]
-pub struct Told(Mutex<Known>);
+pub struct AccessModel(Mutex<AccessModelState>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct AccessModelState {
     /// Each created token, with its revocation state and the time of the last change.
-    made: BTreeMap<u64, (Revoked, Instant)>,
+    tokens: BTreeMap<u64, (Revoked, Instant)>,
     /// When the rate limit was acknowledged.
-    limited: Option<Instant>,
+    limited_since: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,77 +52,77 @@ fn name(token: u64) -> String {
     format!("token-{token}")
 }
 
-impl Told {
-    fn known(&self) -> MutexGuard<'_, Known> {
+impl AccessModel {
+    fn state(&self) -> MutexGuard<'_, AccessModelState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the command that creates a token.
-    pub(crate) fn create(token: u64) -> Command {
+    pub(crate) fn create(token: u64) -> ClusterCommand {
         let grant = Grant { roles: [Role::Read].into(), ..Grant::default() };
-        Command::CreateToken { hash: hash(token), token: Token { name: name(token), grant, created: 0, expires: None } }
+        ClusterCommand::CreateToken { hash: hash(token), token: Token { name: name(token), grant, created: 0, expires: None } }
     }
 
     /// Returns the command that revokes a token, or `None` if its creation has not been acknowledged.
-    pub(crate) fn revoke(&self, token: u64) -> Option<Command> {
-        *self.known().made.get_mut(&token)? = (Revoked::Maybe, Instant::now());
-        Some(Command::RevokeToken { name: name(token) })
+    pub(crate) fn revoke(&self, token: u64) -> Option<ClusterCommand> {
+        *self.state().tokens.get_mut(&token)? = (Revoked::Maybe, Instant::now());
+        Some(ClusterCommand::RevokeToken { name: name(token) })
     }
 
     /// Returns the command that sets the tenant's rate limit.
-    pub(crate) fn limit(rate: u64) -> Command {
+    pub(crate) fn limit(rate: u64) -> ClusterCommand {
         let limits = TenantLimits { rate_bytes: Some(rate), ..TenantLimits::default() };
-        Command::SetTenant { tenant: TENANT.to_owned(), limits: Some(limits) }
+        ClusterCommand::SetTenant { tenant: TENANT.to_owned(), limits: Some(limits) }
     }
 
     /// Records that the cluster acknowledged a command.
-    pub(crate) fn done(&self, command: &Command) {
-        let mut known = self.known();
+    pub(crate) fn record_acknowledged(&self, command: &ClusterCommand) {
+        let mut known = self.state();
         let of = |name: &str| name.strip_prefix("token-").and_then(|token| token.parse().ok()).unwrap_or_default();
-        if let Command::CreateToken { token, .. } = command {
-            known.made.insert(of(&token.name), (Revoked::No, Instant::now()));
-        } else if let Command::RevokeToken { name } = command {
-            known.made.insert(of(name), (Revoked::Yes, Instant::now()));
-        } else if let Command::SetTenant { .. } = command {
-            known.limited = Some(Instant::now());
+        if let ClusterCommand::CreateToken { token, .. } = command {
+            known.tokens.insert(of(&token.name), (Revoked::No, Instant::now()));
+        } else if let ClusterCommand::RevokeToken { name } = command {
+            known.tokens.insert(of(name), (Revoked::Yes, Instant::now()));
+        } else if let ClusterCommand::SetTenant { .. } = command {
+            known.limited_since = Some(Instant::now());
         }
     }
 
     /// Returns a violation if any node's token state contradicts an acknowledged change. Only valid after convergence.
-    pub(crate) fn wrong(&self, nodes: &[Arc<Node>]) -> Option<String> {
-        let known = self.known();
+    pub(crate) fn check_converged(&self, nodes: &[Arc<Node>]) -> Option<String> {
+        let known = self.state();
         nodes.iter().filter_map(|node| Some((node.id, node.up()?))).find_map(|(id, up)| {
-            let cluster = up.site.board.cluster().borrow().clone();
-            cluster.identity()?;
-            known.made.iter().find_map(|(token, (revoked, _))| {
-                contradiction(id, *token, *revoked, &cluster.access().identify(&hash(*token), 1))
+            let cluster = up.context.state.cluster().borrow().clone();
+            cluster.id()?;
+            known.tokens.iter().find_map(|(token, (revoked, _))| {
+                contradiction(id, *token, *revoked, &cluster.access().authenticate(&hash(*token), 1))
             })
         })
     }
 
     /// Returns a violation if a node authenticates a token incorrectly after the lease has passed. Valid at any time, even during faults.
-    fn wrong_past_lease(&self, nodes: &[Arc<Node>], observed: &Observed) -> Option<String> {
-        let known = self.known();
-        let settled = || known.made.iter().filter(|(_, (_, since))| since.elapsed() >= TOKEN_LEASE);
+    fn check_after_lease(&self, nodes: &[Arc<Node>], observed: &Observer) -> Option<String> {
+        let known = self.state();
+        let settled = || known.tokens.iter().filter(|(_, (_, since))| since.elapsed() >= TOKEN_LEASE);
         nodes.iter().filter_map(|node| Some((node.id, node.up()?))).find_map(|(id, up)| {
             settled().find_map(|(token, (revoked, _))| {
-                let (board, hash) = (&up.site.board, hash(*token));
-                let judged = board.freshness().identify(&hash, 1);
+                let (node_state, hash) = (&up.context.state, hash(*token));
+                let authenticated = node_state.freshness().identify(&hash, 1);
                 let is_unaware =
-                    *revoked == Revoked::Yes && board.cluster().borrow().access().identify(&hash, 1).is_ok();
-                if is_unaware && judged == Err(AccessError::Stale) {
+                    *revoked == Revoked::Yes && node_state.cluster().borrow().access().authenticate(&hash, 1).is_ok();
+                if is_unaware && authenticated == Err(AccessError::StaleClusterState) {
                     observed.saw("revoked token refused by a stale node");
                 }
-                contradiction(id, *token, *revoked, &judged)
+                contradiction(id, *token, *revoked, &authenticated)
             })
         })
     }
 }
 
-fn contradiction(node: NodeId, token: u64, revoked: Revoked, judged: &Result<Identity, AccessError>) -> Option<String> {
-    match (revoked, judged) {
+fn contradiction(node: NodeId, token: u64, revoked: Revoked, authenticated: &Result<Principal, AccessError>) -> Option<String> {
+    match (revoked, authenticated) {
         (Revoked::Yes, Ok(_)) => Some(format!("node {node} accepts revoked token {token}")),
-        (Revoked::No, Err(AccessError::Unknown)) => {
+        (Revoked::No, Err(AccessError::UnknownToken)) => {
             Some(format!("node {node} does not know token {token}, although its creation was acknowledged"))
         }
         (_, _) => None,
@@ -131,40 +131,40 @@ fn contradiction(node: NodeId, token: u64, revoked: Revoked, judged: &Result<Ide
 
 /// Sends as much as the rate-limited tenant is allowed to, through any node that is in contact with a majority. Checks token authentication
 /// on every node between requests. Runs until cancelled.
-pub(crate) async fn press(nodes: Vec<Arc<Node>>, observed: Arc<Observed>, told: Arc<Told>, mut dice: Dice) {
-    let (mut let_in, mut lives) = (0, BTreeSet::new());
+pub(crate) async fn run_limited_tenant(nodes: Vec<Arc<Node>>, observed: Arc<Observer>, access_model: Arc<AccessModel>, mut dice: SimRng) {
+    let (mut admitted, mut incarnations) = (0, BTreeSet::new());
     loop {
         sleep(Duration::from_millis(dice.between(1, PAUSE_MS))).await;
-        if let Some(wrong) = told.wrong_past_lease(&nodes, &observed) {
+        if let Some(wrong) = access_model.check_after_lease(&nodes, &observed) {
             observed.violation(format_args!("access: {wrong}"));
             return;
         }
-        let Some(since) = told.known().limited else { continue };
+        let Some(since) = access_model.state().limited_since else { continue };
         let Some((id, up)) = Some(dice.pick(&nodes)).and_then(|node| Some((node.id, node.up()?))) else { continue };
-        let board = &up.site.board;
-        let members = board.cluster().borrow().members().len();
-        let Some(rate) = board.tenants().limits(TENANT).rate() else { continue };
-        if 2 * board.peers().supported_versions().len() <= members {
+        let node_state = &up.context.state;
+        let members = node_state.cluster().borrow().members().len();
+        let Some(rate) = node_state.tenants().limits(TENANT).rate() else { continue };
+        if 2 * node_state.peers().supported_versions().len() <= members {
             continue;
         }
         let bytes = dice.between(1, rate.burst / 2);
-        lives.insert((id, up.site.env.boot));
-        if board.tenants().admit(TENANT, bytes).is_err() {
+        incarnations.insert((id, up.context.env.boot));
+        if node_state.tenants().admit(TENANT, bytes).is_err() {
             observed.saw("tenant held back");
             continue;
         }
-        let_in += bytes;
-        let most = allowed(rate, since.elapsed(), lives.len());
-        if let_in > most {
+        admitted += bytes;
+        let most = max_admitted_bytes(rate, since.elapsed(), incarnations.len());
+        if admitted > most {
             observed
-                .violation(format_args!("limits: {let_in} bytes of a tenant were admitted, but the limit is {most}"));
+                .violation(format_args!("limits: {admitted} bytes of a tenant were admitted, but the limit is {most}"));
             return;
         }
     }
 }
 
 /// Returns the maximum bytes that a tenant may ingest in the given time, across the given number of node incarnations.
-fn allowed(rate: Rate, within: Duration, lives: usize) -> u64 {
+fn max_admitted_bytes(rate: RateLimit, within: Duration, incarnations: usize) -> u64 {
     let seconds = within.as_secs() + 1;
-    rate.bytes * seconds + rate.burst * lives as u64
+    rate.bytes * seconds + rate.burst * incarnations as u64
 }

@@ -3,7 +3,7 @@
 //! A case holds the seed, cluster size, knobs, faults and operator actions. A failing case can be saved to a file (a plan), shrunk and
 //! replayed. All times are virtual milliseconds since the start of the run.
 
-use millpond_actors::testbed::dialect::Dialect;
+use millpond_actors::testbed::encoders::WireProtocol;
 use serde::{Deserialize, Serialize};
 
 /// The complete input of one run. The same case always produces a byte-identical trace.
@@ -15,15 +15,15 @@ pub struct Case {
     /// Number of initial nodes. Each shard has replicas on three of them.
     pub nodes: u64,
     #[serde(default)]
-    pub membership: Membership,
+    pub membership: MembershipSettings,
     pub knobs: Knobs,
     /// Duration of the phase with client writes and faults. All faults are healed afterwards.
     pub busy_ms: u64,
     /// Faults, sorted by time.
-    pub faults: Vec<Timed>,
+    pub faults: Vec<TimedFault>,
     /// Operator actions, sorted by time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub operations: Vec<Planned>,
+    pub operations: Vec<TimedOperation>,
     /// Whether all nodes start on a build that only supports the previous cluster version.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub upgrades: bool,
@@ -35,7 +35,7 @@ pub struct Case {
 /// Spare nodes and replica placement settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Membership {
+pub struct MembershipSettings {
     /// Number of spare nodes, numbered after the initial nodes. They stay off until an operation starts them.
     pub spares: u64,
     /// How long a node may be unreachable before its replicas are moved to other nodes.
@@ -47,7 +47,7 @@ pub struct Membership {
 }
 
 /// No spare nodes, and a rehoming delay longer than any run.
-impl Default for Membership {
+impl Default for MembershipSettings {
     fn default() -> Self {
         Self { spares: 0, rehome_after_ms: 300_000, rebalance: false, zones: 0 }
     }
@@ -56,7 +56,7 @@ impl Default for Membership {
 /// An operation and its start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Planned {
+pub struct TimedOperation {
     pub at_ms: u64,
     pub operation: Operation,
 }
@@ -135,7 +135,7 @@ pub enum Operation {
 /// A fault and its start time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Timed {
+pub struct TimedFault {
     pub at_ms: u64,
     pub fault: Fault,
 }
@@ -309,19 +309,19 @@ pub struct Knobs {
     pub pause_ms: u64,
     /// Settings of the LogQL query client. `None` disables it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub asking: Option<Asking>,
+    pub asking: Option<QueryKnobs>,
     /// Idle sealing and compaction settings. `None` uses the production defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub merging: Option<Merging>,
+    pub merging: Option<CompactionKnobs>,
     /// Slow clients and reduced memory limits. `None` disables both.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub burden: Option<Burden>,
+    pub burden: Option<SlowClientKnobs>,
     /// Protocols of the first writers. The remaining writers use Loki JSON and the native format.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub dialects: Vec<Dialect>,
+    pub dialects: Vec<WireProtocol>,
     /// Settings of the stream protocol senders. `None` disables them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub senders: Option<Senders>,
+    pub senders: Option<SenderKnobs>,
     /// Blocks fetched by followers that are corrupted or contain wrong records, per thousand.
     #[serde(default)]
     pub spoiled_blocks: u64,
@@ -330,7 +330,7 @@ pub struct Knobs {
 /// Settings of the stream protocol senders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Senders {
+pub struct SenderKnobs {
     /// Average pause between two batches.
     pub pause_ms: u64,
     /// Whether some records have timestamps that are far in the future or unparsable.
@@ -340,7 +340,7 @@ pub struct Senders {
 /// Settings of the slow clients, and the node memory limits that they put pressure on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Burden {
+pub struct SlowClientKnobs {
     /// Average pause between two requests.
     pub pause_ms: u64,
     /// A node's memory limit for requests.
@@ -352,7 +352,7 @@ pub struct Burden {
 /// Idle sealing and compaction settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Merging {
+pub struct CompactionKnobs {
     /// How long a head must be idle before it is sealed.
     pub rest_ms: u64,
     /// Minimum uncompressed size for sealing an idle head.
@@ -368,7 +368,7 @@ pub struct Merging {
 /// Settings of the client that sends random LogQL queries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Asking {
+pub struct QueryKnobs {
     /// Average pause between two queries.
     pub pause_ms: u64,
     /// Number of queries to send after the cluster has converged.
@@ -377,7 +377,7 @@ pub struct Asking {
 
 /// The result of a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Report {
+pub struct RunReport {
     /// One message per violated invariant. Empty if the run passed.
     pub violations: Vec<String>,
     /// The digest of the whole trace.

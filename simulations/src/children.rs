@@ -14,12 +14,12 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use clap::Args;
 
-use crate::outcome::Outcome;
+use crate::outcome::RunOutput;
 
 /// How much of the end of a child's stderr to keep.
-const ERRORS_BYTES_MAX: usize = 16 << 10;
+const STDERR_BYTES_MAX: usize = 16 << 10;
 /// Default timeout. A run takes seconds, or up to about a minute in a debug build on a busy host.
-const PATIENCE_SECONDS: u64 = 300;
+const DEFAULT_TIMEOUT_SECONDS: u64 = 300;
 /// Clock ticks per second in /proc. Linux fixes this at 100.
 const CLOCK_TICKS: u64 = 100;
 
@@ -30,7 +30,7 @@ pub(crate) struct ChildrenArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     jobs: Option<u16>,
     /// Wall-clock timeout per process; after it, the process is killed and its case fails
-    #[arg(long, value_name = "SECONDS", default_value_t = PATIENCE_SECONDS, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "SECONDS", default_value_t = DEFAULT_TIMEOUT_SECONDS, value_parser = clap::value_parser!(u64).range(1..))]
     patience: u64,
 }
 
@@ -45,31 +45,31 @@ impl ChildrenArgs {
     ///
     /// # Errors
     /// Fails if the process cannot be started or waited for.
-    pub(crate) fn play(&self, arguments: &[OsString]) -> Result<Ending> {
+    pub(crate) fn run_child(&self, arguments: &[OsString]) -> Result<ChildExit> {
         let binary = std::env::current_exe().context("finding the path of this executable")?;
         let mut command = Command::new(binary);
         command.args(arguments).arg("--json").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().context("starting a child process")?;
         let (mut stdout, stderr) = (child.stdout.take().expect("piped"), child.stderr.take().expect("piped"));
-        let (said, heard) = mpsc::channel();
+        let (output, output_receiver) = mpsc::channel();
         thread::spawn(move || {
             let mut text = Vec::new();
             // A read error leaves an unparsable report, which is handled below.
             let _ = stdout.read_to_end(&mut text);
-            let _ = said.send(text);
+            let _ = output.send(text);
         });
-        let errors = thread::spawn(move || end_of(stderr));
-        let said = heard.recv_timeout(Duration::from_secs(self.patience)).ok();
-        if said.is_none() {
+        let errors = thread::spawn(move || read_tail(stderr));
+        let output = output_receiver.recv_timeout(Duration::from_secs(self.patience)).ok();
+        if output.is_none() {
             child.kill().context("killing a child process that timed out")?;
         }
         let status = child.wait().context("waiting for a child process")?;
         let errors = errors.join().unwrap_or_default();
-        let Some(said) = said else { return Ok(Ending::Hung { after: self.patience, errors }) };
-        let last = said.trim_ascii_end().rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
+        let Some(output) = output else { return Ok(ChildExit::Hung { after: self.patience, errors }) };
+        let last = output.trim_ascii_end().rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
         match serde_json::from_slice(last) {
-            Ok(outcome) if matches!(status.code(), Some(0 | 1)) => Ok(Ending::Played(Box::new(outcome))),
-            Ok(_) | Err(_) => Ok(Ending::Died { status: status.to_string(), errors }),
+            Ok(outcome) if matches!(status.code(), Some(0 | 1)) => Ok(ChildExit::Finished(Box::new(outcome))),
+            Ok(_) | Err(_) => Ok(ChildExit::Died { status: status.to_string(), errors }),
         }
     }
 
@@ -77,7 +77,7 @@ impl ChildrenArgs {
     ///
     /// Items are started in order. Once `done` breaks, no more are started, but running ones are still reported. So if an item is reported,
     /// all earlier items are too.
-    pub(crate) fn each<T: Send, R: Send>(
+    pub(crate) fn for_each_parallel<T: Send, R: Send>(
         &self,
         items: impl Iterator<Item = T> + Send,
         work: impl Fn(&T) -> R + Sync,
@@ -113,9 +113,9 @@ impl ChildrenArgs {
 
 /// How a child process exited.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Ending {
+pub(crate) enum ChildExit {
     /// The child ran its case and printed a report.
-    Played(Box<Outcome>),
+    Finished(Box<RunOutput>),
     /// The child exited without a report.
     Died {
         status: String,
@@ -133,30 +133,30 @@ pub(crate) enum Ending {
 
 /// The classification of a child's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum RunStatus {
     /// No invariant was violated.
-    Held,
+    Passed,
     /// An invariant was violated.
-    Broken,
+    Violated,
     /// The process exited without a report.
     Died,
     /// The process timed out.
     Hung,
 }
 
-impl Ending {
-    pub(crate) fn verdict(&self) -> Verdict {
+impl ChildExit {
+    pub(crate) fn verdict(&self) -> RunStatus {
         match self {
-            Self::Played(outcome) if outcome.report.violations.is_empty() => Verdict::Held,
-            Self::Played(_) => Verdict::Broken,
-            Self::Died { .. } => Verdict::Died,
-            Self::Hung { .. } => Verdict::Hung,
+            Self::Finished(outcome) if outcome.report.violations.is_empty() => RunStatus::Passed,
+            Self::Finished(_) => RunStatus::Violated,
+            Self::Died { .. } => RunStatus::Died,
+            Self::Hung { .. } => RunStatus::Hung,
         }
     }
 }
 
 /// Returns the total CPU time of all child processes that have been waited for.
-pub(crate) fn processor_time() -> Result<Duration> {
+pub(crate) fn children_cpu_time() -> Result<Duration> {
     let stat = std::fs::read_to_string("/proc/self/stat").context("reading /proc/self/stat")?;
     // The command name is in parentheses and can contain any character, so parse from the last `)`.
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or("").split_whitespace().collect();
@@ -165,11 +165,11 @@ pub(crate) fn processor_time() -> Result<Duration> {
 }
 
 /// Returns the end of the input. Reads until EOF so that the writer never blocks.
-fn end_of(mut from: impl Read) -> String {
-    let (mut kept, mut part) = (Vec::new(), vec![0; ERRORS_BYTES_MAX]);
+fn read_tail(mut from: impl Read) -> String {
+    let (mut kept, mut part) = (Vec::new(), vec![0; STDERR_BYTES_MAX]);
     while let Ok(read @ 1..) = from.read(&mut part) {
         kept.extend_from_slice(&part[..read]);
-        kept.drain(..kept.len().saturating_sub(ERRORS_BYTES_MAX));
+        kept.drain(..kept.len().saturating_sub(STDERR_BYTES_MAX));
     }
     String::from_utf8_lossy(&kept).into_owned()
 }
@@ -185,7 +185,7 @@ mod tests {
     #[test]
     fn each_item_is_processed_once() {
         let mut done = Vec::new();
-        children(4).each(
+        children(4).for_each_parallel(
             0..100_u64,
             |item| item * item,
             |item, result| {
@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn all_items_before_the_stopping_item_are_reported() {
         let mut done = Vec::new();
-        children(4).each(
+        children(4).for_each_parallel(
             0..u64::MAX,
             |item| *item,
             |item, _| {
@@ -215,8 +215,8 @@ mod tests {
     #[test]
     fn only_the_end_of_long_output_is_kept() {
         let text: String = (0..10_000).map(|number| format!("{number}\n")).collect();
-        let kept = end_of(text.as_bytes());
-        assert!(kept.len() == ERRORS_BYTES_MAX && kept.ends_with("9998\n9999\n"));
-        assert_eq!(end_of(&b""[..]), "");
+        let kept = read_tail(text.as_bytes());
+        assert!(kept.len() == STDERR_BYTES_MAX && kept.ends_with("9998\n9999\n"));
+        assert_eq!(read_tail(&b""[..]), "");
     }
 }

@@ -13,10 +13,10 @@ use millpond_actors::listeners::http::auth::ConnectionInfo;
 use crate::node::Node;
 
 /// How long a client waits for a response.
-pub const PATIENCE: Duration = Duration::from_secs(15);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// An HTTP response.
-pub struct Answer {
+pub struct HttpResponse {
     pub status: StatusCode,
     /// The shard's end offset, from the `x-millpond-end-offset` header.
     pub end: Option<u64>,
@@ -24,7 +24,7 @@ pub struct Answer {
 }
 
 /// Sends a request. Returns `None` if the node is down, dies during the request, or times out.
-pub async fn call(node: &Node, method: Method, uri: &str, headers: &[(&str, &str)], body: Bytes) -> Option<Answer> {
+pub async fn call(node: &Node, method: Method, uri: &str, headers: &[(&str, &str)], body: Bytes) -> Option<HttpResponse> {
     let up = node.up()?;
     let mut request = Request::builder().method(method).uri(uri);
     for (name, value) in headers {
@@ -32,22 +32,22 @@ pub async fn call(node: &Node, method: Method, uri: &str, headers: &[(&str, &str
     }
     let request = request.body(Body::from(body)).expect("the workload makes well-formed requests");
     let answer = async {
-        let response = up.entrance.serve(request, &ConnectionInfo::default()).await;
+        let response = up.http.serve(request, &ConnectionInfo::default()).await;
         let status = response.status();
         let end = response.headers().get("x-millpond-end-offset");
         let end = end.and_then(|end| end.to_str().ok()).and_then(|end| end.parse().ok());
         let body = response.into_body().collect().await.ok()?.to_bytes();
-        Some(Answer { status, end, body })
+        Some(HttpResponse { status, end, body })
     };
     tokio::select! {
         biased;
-        () = up.life.ended() => None,
-        answer = timeout(PATIENCE, answer) => answer.ok().flatten(),
+        () = up.incarnation.ended() => None,
+        answer = timeout(REQUEST_TIMEOUT, answer) => answer.ok().flatten(),
     }
 }
 
 /// Sends a GET request. See [`call`].
-pub async fn get(node: &Node, uri: &str) -> Option<Answer> {
+pub async fn get(node: &Node, uri: &str) -> Option<HttpResponse> {
     call(node, Method::GET, uri, &[], Bytes::new()).await
 }
 

@@ -8,10 +8,10 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 use millpond_simulations::case::Case;
 
-use crate::children::Ending;
+use crate::children::ChildExit;
 
 /// Formats a full failure report. `again` is the command that reproduces the failure.
-pub(crate) fn describe(case: &Case, ending: &Ending, again: &str) -> String {
+pub(crate) fn describe(case: &Case, ending: &ChildExit, again: &str) -> String {
     let mut text = String::new();
     let mutant = case.mutant.as_ref().map_or_else(String::new, |name| format!(", mutant {name}"));
     let _ = writeln!(text, "failed     seed {} with {} nodes{mutant}", case.seed, case.nodes);
@@ -22,7 +22,7 @@ pub(crate) fn describe(case: &Case, ending: &Ending, again: &str) -> String {
         let _ = writeln!(text, "fault      at {} ms {}", timed.at_ms, json(&timed.fault));
     }
     match ending {
-        Ending::Played(outcome) => {
+        ChildExit::Finished(outcome) => {
             let report = &outcome.report;
             for violation in &report.violations {
                 let _ = writeln!(text, "violation  {violation}");
@@ -31,11 +31,11 @@ pub(crate) fn describe(case: &Case, ending: &Ending, again: &str) -> String {
             indent(&mut text, report.tail.iter().map(String::as_str));
             let _ = writeln!(text, "digest     {:016x}", report.digest);
         }
-        Ending::Died { status, errors } => {
+        ChildExit::Died { status, errors } => {
             let _ = writeln!(text, "violation  the process exited without a report: {status}");
             indent(&mut text, errors.lines());
         }
-        Ending::Hung { after, errors } => {
+        ChildExit::Hung { after, errors } => {
             let _ = writeln!(text, "violation  the process timed out after {after} s and was killed");
             indent(&mut text, errors.lines());
         }
@@ -45,22 +45,22 @@ pub(crate) fn describe(case: &Case, ending: &Ending, again: &str) -> String {
 }
 
 /// Returns the first violation, or why there is no report.
-pub(crate) fn first_violation(ending: &Ending) -> String {
+pub(crate) fn first_violation(ending: &ChildExit) -> String {
     match ending {
-        Ending::Played(outcome) => outcome.report.violations.first().cloned().unwrap_or_default(),
-        Ending::Died { status, .. } => format!("the process exited without a report: {status}"),
-        Ending::Hung { after, .. } => format!("the process timed out after {after} s and was killed"),
+        ChildExit::Finished(outcome) => outcome.report.violations.first().cloned().unwrap_or_default(),
+        ChildExit::Died { status, .. } => format!("the process exited without a report: {status}"),
+        ChildExit::Hung { after, .. } => format!("the process timed out after {after} s and was killed"),
     }
 }
 
 /// Returns the command that reruns a seed.
-pub(crate) fn run_again(case: &Case) -> String {
+pub(crate) fn run_command(case: &Case) -> String {
     let mutant = case.mutant.as_ref().map_or_else(String::new, |name| format!(" --mutant {name}"));
     format!("{} run --seed {} --nodes {}{mutant}", cargo_run(), case.seed, case.nodes)
 }
 
 /// Returns the command that replays a plan.
-pub(crate) fn replay_again(path: &Path) -> String {
+pub(crate) fn replay_command(path: &Path) -> String {
     format!("{} replay {}", cargo_run(), path.display())
 }
 
@@ -71,9 +71,9 @@ pub(crate) fn cargo_run() -> String {
 }
 
 /// Saves a case for `replay` and returns its path. The file name contains the seed, and the node count unless it is three.
-pub(crate) fn keep(folder: &Path, prefix: &str, case: &Case) -> Result<PathBuf> {
+pub(crate) fn save_plan(dir: &Path, prefix: &str, case: &Case) -> Result<PathBuf> {
     let nodes = if case.nodes == 3 { String::new() } else { format!("-nodes-{}", case.nodes) };
-    let path = folder.join(format!("{prefix}seed-{}{nodes}.json", case.seed));
+    let path = dir.join(format!("{prefix}seed-{}{nodes}.json", case.seed));
     write(&path, case)?;
     Ok(path)
 }
@@ -81,8 +81,8 @@ pub(crate) fn keep(folder: &Path, prefix: &str, case: &Case) -> Result<PathBuf> 
 /// Writes a case to a file, creating the parent directory.
 pub(crate) fn write(path: &Path, case: &Case) -> Result<()> {
     let text = serde_json::to_string_pretty(case).expect("a case is plain data") + "\n";
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    folder
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+    dir
         .map_or(Ok(()), fs::create_dir_all)
         .with_context(|| format!("creating the parent directory of {}", path.display()))?;
     fs::write(path, text).with_context(|| format!("writing {}", path.display()))
@@ -103,7 +103,7 @@ fn commit() -> String {
     if let Some(built) = option_env!("MILLPOND_COMMIT") {
         return built.to_owned();
     }
-    let told = Command::new("git").args(["describe", "--always", "--dirty", "--abbrev=40", "--exclude=*"]).output();
-    let told = told.ok().filter(|told| told.status.success()).and_then(|told| String::from_utf8(told.stdout).ok());
-    told.map_or_else(|| "unknown".to_owned(), |told| told.trim().to_owned())
+    let output = Command::new("git").args(["describe", "--always", "--dirty", "--abbrev=40", "--exclude=*"]).output();
+    let output = output.ok().filter(|output| output.status.success()).and_then(|output| String::from_utf8(output.stdout).ok());
+    output.map_or_else(|| "unknown".to_owned(), |output| output.trim().to_owned())
 }

@@ -8,30 +8,30 @@ use millpond::storage::lossy::LossyDisk;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::case::{Case, Fault, FileKind};
-use crate::copies;
+use crate::disk_checks;
 use crate::membership;
-use crate::network::{Network, Weather};
-use crate::node::{Ending, Fate, Node};
-use crate::observe::Observed;
+use crate::network::{Network, NetworkConditions};
+use crate::node::{StopReason, DesiredState, Node};
+use crate::observe::Observer;
 
 /// Actors whose panics may stop the node: the WAL writer immediately, the others when their restart budget is exhausted.
-const VITAL: [&str; 7] = ["log-writer", "node", "links", "shards", "metadata", "ingest", "query"];
+const CRITICAL_ACTORS: [&str; 7] = ["log-writer", "node", "links", "shards", "metadata", "ingest", "query"];
 /// Interval between repeated panics of one actor.
-const PANICS_APART: Duration = Duration::from_secs(1);
+const PANIC_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a destructive fault waits until the cluster can tolerate it, and the polling interval.
-const LOSS_PATIENCE: Duration = Duration::from_secs(8);
-const LOSS_LOOK: Duration = Duration::from_millis(100);
+const LOSS_TIMEOUT: Duration = Duration::from_secs(8);
+const LOSS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Injects faults into the nodes and the network.
-pub struct Victims {
+pub struct FaultInjector {
     /// All nodes, starting with node 1.
     pub nodes: Vec<Arc<Node>>,
     pub network: Network,
     /// Network conditions when no fault is active.
-    pub weather: Weather,
-    pub observed: Arc<Observed>,
+    pub baseline_conditions: NetworkConditions,
+    pub observed: Arc<Observer>,
     /// Duplicate processes started by `Fault::Clone`.
-    pub twins: Mutex<Vec<Arc<Node>>>,
+    pub duplicates: Mutex<Vec<Arc<Node>>>,
 }
 
 fn millis(ms: u64) -> Duration {
@@ -39,19 +39,19 @@ fn millis(ms: u64) -> Duration {
 }
 
 /// Injects all faults of a case, each at its scheduled time.
-pub async fn play(victims: Arc<Victims>, case: &Case) {
+pub async fn inject_all(injector: Arc<FaultInjector>, case: &Case) {
     let start = Instant::now();
     let end = start + millis(case.busy_ms);
     for timed in &case.faults {
         sleep_until(start + millis(timed.at_ms)).await;
-        victims.observed.trace.line(format_args!("fault: {:?}", timed.fault));
-        victims.observed.fault(millis(lasts_ms(&timed.fault)));
-        victims.strike(timed.fault.clone(), end);
+        injector.observed.trace.line(format_args!("fault: {:?}", timed.fault));
+        injector.observed.fault(millis(duration_ms(&timed.fault)));
+        injector.inject(timed.fault.clone(), end);
     }
 }
 
 /// Returns a fault's approximate duration, or zero if it is instantaneous or permanent.
-fn lasts_ms(fault: &Fault) -> u64 {
+fn duration_ms(fault: &Fault) -> u64 {
     match fault {
         Fault::Crash { down_ms, .. }
         | Fault::Kill { down_ms, .. }
@@ -76,89 +76,89 @@ fn lasts_ms(fault: &Fault) -> u64 {
     }
 }
 
-impl Victims {
+impl FaultInjector {
     fn node(&self, id: u64) -> Option<&Arc<Node>> {
         self.nodes.iter().find(|node| node.id == NodeId(id))
     }
 
     /// Returns the duplicate processes started by `Fault::Clone`.
-    pub fn twins(&self) -> Vec<Arc<Node>> {
-        self.twins.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub fn duplicates(&self) -> Vec<Arc<Node>> {
+        self.duplicates.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Injects a fault. A fault with a precondition waits until `end` at the latest.
-    fn strike(self: &Arc<Self>, fault: Fault, end: Instant) {
+    fn inject(self: &Arc<Self>, fault: Fault, end: Instant) {
         match fault {
-            Fault::Crash { node, down_ms } => self.on(node, |node| node.end(Ending::PowerLost, millis(down_ms))),
-            Fault::Kill { node, down_ms } => self.on(node, |node| node.end(Ending::Killed, millis(down_ms))),
+            Fault::Crash { node, down_ms } => self.with_live_node(node, |node| node.end(StopReason::PowerLost, millis(down_ms))),
+            Fault::Kill { node, down_ms } => self.with_live_node(node, |node| node.end(StopReason::Killed, millis(down_ms))),
             Fault::PowerOffAfter { node, operations, down_ms } => {
-                self.on(node, |node| node.power_off_after(operations, millis(down_ms)));
+                self.with_live_node(node, |node| node.power_off_after(operations, millis(down_ms)));
             }
             Fault::CrashInRecovery { node, down_ms, operations } => {
-                self.on(node, |node| node.crash_in_recovery(operations, millis(down_ms)));
+                self.with_live_node(node, |node| node.crash_in_recovery(operations, millis(down_ms)));
             }
-            Fault::Lose { node, heedless: true } => self.on(node, |node| node.lose()),
-            Fault::Lose { node, heedless: false } => self.once_bearable(node, end, |node| node.lose()),
-            Fault::Wipe { node } => self.once_bearable(node, end, |node| node.wipe()),
+            Fault::Lose { node, heedless: true } => self.with_live_node(node, |node| node.lose()),
+            Fault::Lose { node, heedless: false } => self.inject_when_tolerable(node, end, |node| node.lose()),
+            Fault::Wipe { node } => self.inject_when_tolerable(node, end, |node| node.wipe()),
             Fault::PutBack { node, after_ms } => {
-                self.with_copy(node, end, after_ms, |_, node, copy| node.put_back(copy))
+                self.with_copy(node, end, after_ms, |_, node, copy| node.restore_stale_copy(copy))
             }
-            Fault::LoseLog { node } => self.once_bearable(node, end, |node| node.lose_log()),
-            Fault::OtherShards { node } => self.on(node, |node| node.start_with_other_shards()),
-            Fault::Clone { node } => self.with_copy(node, end, 0, Victims::start_twin),
+            Fault::LoseLog { node } => self.inject_when_tolerable(node, end, |node| node.lose_wal()),
+            Fault::OtherShards { node } => self.with_live_node(node, |node| node.start_with_other_shards()),
+            Fault::Clone { node } => self.with_copy(node, end, 0, FaultInjector::start_duplicate),
             Fault::Panic { node, actor, times } => self.panic(node, actor, times),
             Fault::Cut { from, to, for_ms } => self.cut(vec![(NodeId(from), NodeId(to))], for_ms),
-            Fault::Partition { side, for_ms } => self.cut(self.across(|node| side.contains(&node)), for_ms),
+            Fault::Partition { side, for_ms } => self.cut(self.links_across(|node| side.contains(&node)), for_ms),
             Fault::Bridge { node, for_ms } => self.bridge(node, for_ms),
             Fault::Weather { drop, repeat, delay_ms, for_ms } => {
-                let delay_us = (self.weather.delay_us.0, self.weather.delay_us.1.max(delay_ms * 1_000));
+                let delay_us = (self.baseline_conditions.delay_us.0, self.baseline_conditions.delay_us.1.max(delay_ms * 1_000));
                 let (drop, repeat) = (u64::from(drop), u64::from(repeat));
-                self.network.set_weather(Weather { drop, repeat, delay_us, reorders: true });
-                let victims = Arc::clone(self);
-                later(for_ms, move || victims.network.set_weather(victims.weather));
+                self.network.set_conditions(NetworkConditions { drop, repeat, delay_us, reorders: true });
+                let injector = Arc::clone(self);
+                run_after(for_ms, move || injector.network.set_conditions(injector.baseline_conditions));
             }
             Fault::SyncFails { node, operations, down_ms } => {
-                self.on(node, |node| node.fail_sync_after(operations, millis(down_ms)));
+                self.with_live_node(node, |node| node.fail_sync_after(operations, millis(down_ms)));
             }
             Fault::FullDisk { node, for_ms } => {
-                self.on(node, |node| {
+                self.with_live_node(node, |node| {
                     let disk = node.disk();
                     disk.set_capacity(disk.used_bytes());
-                    later(for_ms, move || disk.set_capacity(u64::MAX));
+                    run_after(for_ms, move || disk.set_capacity(u64::MAX));
                 });
             }
             Fault::SlowDisk { node, factor, for_ms } => {
-                self.on(node, |node| {
-                    let pace = Arc::clone(&node.pace);
-                    pace.slow(u64::from(factor));
-                    later(for_ms, move || pace.slow(1));
+                self.with_live_node(node, |node| {
+                    let interval = Arc::clone(&node.latency);
+                    interval.set_slowdown(u64::from(factor));
+                    run_after(for_ms, move || interval.set_slowdown(1));
                 });
             }
-            Fault::FlipBit { node, file, place } => self.flip(node, file, place),
-            Fault::ClockJump { node, by_ms } => self.on(node, |node| node.clock.jump(by_ms.saturating_mul(1_000_000))),
+            Fault::FlipBit { node, file, place: position } => self.flip(node, file, position),
+            Fault::ClockJump { node, by_ms } => self.with_live_node(node, |node| node.clock.jump(by_ms.saturating_mul(1_000_000))),
         }
     }
 
-    fn on(&self, node: u64, strike: impl FnOnce(&Arc<Node>)) {
-        if let Some(node) = self.node(node).filter(|node| node.fate() == Fate::Lives) {
-            strike(node);
+    fn with_live_node(&self, node: u64, inject: impl FnOnce(&Arc<Node>)) {
+        if let Some(node) = self.node(node).filter(|node| node.desired_state() == DesiredState::Running) {
+            inject(node);
         }
     }
 
     /// Injects a fault that destroys a node's data, once every Raft group can tolerate the loss.
-    fn once_bearable(self: &Arc<Self>, node: u64, end: Instant, strike: impl Fn(&Node) + Send + 'static) {
+    fn inject_when_tolerable(self: &Arc<Self>, node: u64, end: Instant, inject: impl Fn(&Node) + Send + 'static) {
         let Some(node) = self.node(node).map(Arc::clone) else { return };
-        self.once(node, end, |_| true, move |_, node| strike(node));
+        self.inject_when(node, end, |_| true, move |_, node| inject(node));
     }
 
-    /// Copies a node's data directory and restarts the node. Calls `strike` with the copy once every peer would recognize it as stale and
+    /// Copies a node's data directory and restarts the node. Calls `inject` with the copy once every peer would recognize it as stale and
     /// every Raft group can tolerate losing the node's data.
     fn with_copy(
         self: &Arc<Self>,
         node: u64,
         end: Instant,
         after_ms: u64,
-        strike: impl Fn(&Arc<Self>, &Arc<Node>, LossyDisk) + Send + 'static,
+        inject: impl Fn(&Arc<Self>, &Arc<Node>, LossyDisk) + Send + 'static,
     ) {
         let Some(node) = self.node(node).map(Arc::clone) else { return };
         let cluster = membership::latest(&self.nodes);
@@ -166,71 +166,71 @@ impl Victims {
             return;
         }
         let copy = node.image();
-        node.end(Ending::Killed, millis(100));
-        let victims = Arc::clone(self);
-        later(after_ms, move || {
-            let (others, old) = (victims.nodes.clone(), copy.clone());
-            let is_old = move |node: &Arc<Node>| copies::is_outdated(&old, node, &others);
-            victims.once(node, end, is_old, move |victims, node| strike(victims, node, copy.clone()));
+        node.end(StopReason::Killed, millis(100));
+        let injector = Arc::clone(self);
+        run_after(after_ms, move || {
+            let (others, old) = (injector.nodes.clone(), copy.clone());
+            let is_old = move |node: &Arc<Node>| disk_checks::is_outdated(&old, node, &others);
+            injector.inject_when(node, end, is_old, move |injector, node| inject(injector, node, copy.clone()));
         });
     }
 
     /// Starts a duplicate process of a node on the given disk.
-    fn start_twin(self: &Arc<Self>, node: &Arc<Node>, copy: LossyDisk) {
-        let twin = node.twin(copy);
-        self.twins.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&twin));
+    fn start_duplicate(self: &Arc<Self>, node: &Arc<Node>, copy: LossyDisk) {
+        let twin = node.duplicate(copy);
+        self.duplicates.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&twin));
         tokio::spawn(twin.run());
     }
 
-    /// Calls `strike` once the node's loss is tolerable and `is_due` returns true. Skips the fault if that takes too long.
-    fn once(
+    /// Calls `inject` once the node's loss is tolerable and `is_due` returns true. Skips the fault if that takes too long.
+    fn inject_when(
         self: &Arc<Self>,
         node: Arc<Node>,
         end: Instant,
         is_due: impl Fn(&Arc<Node>) -> bool + Send + 'static,
-        strike: impl Fn(&Arc<Self>, &Arc<Node>) + Send + 'static,
+        inject: impl Fn(&Arc<Self>, &Arc<Node>) + Send + 'static,
     ) {
-        let (victims, deadline) = (Arc::clone(self), end.min(Instant::now() + LOSS_PATIENCE));
+        let (injector, deadline) = (Arc::clone(self), end.min(Instant::now() + LOSS_TIMEOUT));
         tokio::spawn(async move {
             let mut waited = false;
             while Instant::now() < deadline {
-                if membership::can_bear(&victims.nodes, &node) && is_due(&node) {
-                    strike(&victims, &node);
+                if membership::can_tolerate_loss(&injector.nodes, &node) && is_due(&node) {
+                    inject(&injector, &node);
                     return;
                 }
                 if !std::mem::replace(&mut waited, true) {
-                    victims.observed.saw("loss put off");
+                    injector.observed.saw("loss put off");
                 }
-                sleep(LOSS_LOOK).await;
+                sleep(LOSS_POLL_INTERVAL).await;
             }
-            victims.observed.trace.line(format_args!("skipped destroying n{}: it could cause data loss", node.id));
-            victims.observed.saw("loss skipped");
+            injector.observed.trace.line(format_args!("skipped destroying n{}: it could cause data loss", node.id));
+            injector.observed.saw("loss skipped");
         });
     }
 
     fn panic(&self, node: u64, actor: String, times: u32) {
-        self.on(node, |node| {
-            if VITAL.contains(&actor.as_str()) {
-                node.expect_end();
+        self.with_live_node(node, |node| {
+            if CRITICAL_ACTORS.contains(&actor.as_str()) {
+                node.expect_exit();
             }
             let (node, observed) = (Arc::clone(node), Arc::clone(&self.observed));
             tokio::spawn(async move {
                 for _ in 0..times {
                     if let Some(up) = node.up() {
-                        let crashed = up.site.tree.crash(&actor);
+                        let crashed = up.context.tree.crash(&actor);
                         observed.trace.line(format_args!(
                             "n{} injected a panic into {actor}: {}",
                             node.id,
                             crashed.is_ok()
                         ));
                     }
-                    sleep(PANICS_APART).await;
+                    sleep(PANIC_INTERVAL).await;
                 }
             });
         });
     }
 
-    fn across(&self, inside: impl Fn(u64) -> bool) -> Vec<(NodeId, NodeId)> {
+    fn links_across(&self, inside: impl Fn(u64) -> bool) -> Vec<(NodeId, NodeId)> {
         let ids: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         let pairs = ids.iter().flat_map(|from| ids.iter().map(move |to| (*from, *to)));
         pairs.filter(|(from, to)| inside(from.0) != inside(to.0)).collect()
@@ -239,19 +239,19 @@ impl Victims {
     fn bridge(self: &Arc<Self>, node: u64, for_ms: u64) {
         let others: Vec<u64> = self.nodes.iter().map(|node| node.id.0).filter(|id| *id != node).collect();
         let half = &others[..others.len() / 2];
-        let across = self.across(|id| half.contains(&id));
+        let across = self.links_across(|id| half.contains(&id));
         self.cut(across.into_iter().filter(|(from, to)| from.0 != node && to.0 != node).collect(), for_ms);
     }
 
     fn cut(self: &Arc<Self>, directions: Vec<(NodeId, NodeId)>, for_ms: u64) {
         self.network.cut(&directions);
         let network = self.network.clone();
-        later(for_ms, move || network.heal(&directions));
+        run_after(for_ms, move || network.heal(&directions));
     }
 
-    fn flip(&self, node: u64, file: FileKind, place: u32) {
-        self.on(node, |node| {
-            if !node.is_damaged() && !membership::can_bear(&self.nodes, node) {
+    fn flip(&self, node: u64, file: FileKind, position: u32) {
+        self.with_live_node(node, |node| {
+            if !node.is_damaged() && !membership::can_tolerate_loss(&self.nodes, node) {
                 self.observed.trace.line("skipped a bit flip: it could cause data loss");
                 self.observed.saw("damage skipped");
                 return;
@@ -261,21 +261,21 @@ impl Victims {
                 FileKind::Segment => ".blocks",
                 FileKind::Snapshot => "snapshot-",
             });
-            let Some(path) = paths.get(place as usize % paths.len().max(1)) else {
+            let Some(path) = paths.get(position as usize % paths.len().max(1)) else {
                 self.observed.trace.line("skipped a bit flip: no matching file");
                 return;
             };
             let length = disk.file_bytes(path).unwrap_or(0);
-            let offset = length * u64::from(place % 1_000) / 1_000;
+            let offset = length * u64::from(position % 1_000) / 1_000;
             self.observed.allow_damage();
             node.expect_damage();
-            let flipped = disk.flip_bit(path, offset, (place % 8) as u8);
+            let flipped = disk.flip_bit(path, offset, (position % 8) as u8);
             self.observed.trace.line(format_args!("n{} flipped a bit of byte {offset} in {path}: {flipped}", node.id));
         });
     }
 }
 
-fn later(ms: u64, what: impl FnOnce() + Send + 'static) {
+fn run_after(ms: u64, what: impl FnOnce() + Send + 'static) {
     tokio::spawn(async move {
         sleep(millis(ms)).await;
         what();

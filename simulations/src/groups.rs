@@ -29,55 +29,55 @@ fn is_rehoming(why: &str) -> bool {
 struct Move {
     began: Duration,
     rehomes: bool,
-    over: bool,
+    finished: bool,
 }
 
 /// The membership and move history of all Raft groups in a run.
 #[derive(Debug, Default)]
-pub struct Groups {
+pub struct GroupChecker {
     /// Configurations by group and by the index of the entry that set them.
     configurations: BTreeMap<String, BTreeMap<u64, Configuration>>,
     /// The data directory of every replica that has started, by group and replica id.
-    homes: BTreeMap<(String, u64), u128>,
+    replica_data_dirs: BTreeMap<(String, u64), u128>,
     /// The current data directory of each node.
-    stores: BTreeMap<u64, u128>,
+    node_data_dirs: BTreeMap<u64, u128>,
     /// Nodes that are not cluster members, and since when.
-    outside: BTreeMap<u64, Duration>,
+    non_member: BTreeMap<u64, Duration>,
     moves: BTreeMap<u64, Move>,
     /// Start and end time of each injected fault.
     faults: Vec<(Duration, Duration)>,
     draining: BTreeSet<u64>,
-    known: BTreeSet<(u64, &'static str)>,
+    reported: BTreeSet<(u64, &'static str)>,
 }
 
-impl Groups {
+impl GroupChecker {
     /// Records the data directory that a node started with.
-    pub fn starts(&mut self, node: u64, store: u128) {
-        self.stores.insert(node, store);
+    pub fn node_started(&mut self, node: u64, data_dir: u128) {
+        self.node_data_dirs.insert(node, data_dir);
     }
 
-    /// Records that a node is not a member, until [`Groups::taken_in`] is called.
-    pub fn outside(&mut self, node: u64, now: Duration) {
-        self.outside.insert(node, now);
+    /// Records that a node is not a member, until [`GroupChecker::node_admitted`] is called.
+    pub fn non_member(&mut self, node: u64, now: Duration) {
+        self.non_member.insert(node, now);
     }
 
     /// Records that an operator asked to add a node.
-    pub fn taken_in(&mut self, node: u64) {
-        self.outside.remove(&node);
+    pub fn node_admitted(&mut self, node: u64) {
+        self.non_member.remove(&node);
     }
 
     /// Returns a violation if the node participates in a group without being a member. Events at the instant of leaving are ignored,
     /// because they come from the incarnation that is stopping.
-    pub fn takes_part(&self, node: u64, shard: &str, now: Duration) -> Option<String> {
-        let outside = self.outside.get(&node).is_some_and(|since| *since < now);
+    pub fn check_participation(&self, node: u64, shard: &str, now: Duration) -> Option<String> {
+        let outside = self.non_member.get(&node).is_some_and(|since| *since < now);
         outside.then(|| format!("outside: node {node} participates in {shard}, but was never added to the cluster"))
     }
 
     /// Records that a replica started. Returns a violation if its id was used in another data directory.
-    pub fn replica(&mut self, node: u64, shard: &str, id: u64) -> Option<String> {
-        let store = *self.stores.get(&node)?;
-        let first = *self.homes.entry((shard.to_owned(), id)).or_insert(store);
-        let other = first != store;
+    pub fn replica_started(&mut self, node: u64, shard: &str, id: u64) -> Option<String> {
+        let data_dir = *self.node_data_dirs.get(&node)?;
+        let first = *self.replica_data_dirs.entry((shard.to_owned(), id)).or_insert(data_dir);
+        let other = first != data_dir;
         other.then(|| {
             format!("identity: replica {id} of {shard} was started in two data directories, the second on node {node}")
         })
@@ -85,7 +85,7 @@ impl Groups {
 
     /// Records the configuration that a replica reports at a log index. Returns any violation, and whether this is the first report of a
     /// learner's promotion.
-    pub fn members(&mut self, shard: &str, index: u64, members: Configuration, node: &str) -> (Option<String>, bool) {
+    pub fn configuration_changed(&mut self, shard: &str, index: u64, members: Configuration, node: &str) -> (Option<String>, bool) {
         let group = self.configurations.entry(shard.to_owned()).or_default();
         if let Some(known) = group.get(&index) {
             let other = *known != members;
@@ -104,12 +104,12 @@ impl Groups {
 
     /// Checks the configuration that a replica starts with against the last known one at or before `index`. An empty configuration is
     /// valid: the replica learns it from the Raft log.
-    pub fn begins(&mut self, shard: &str, index: u64, members: &Configuration, node: &str) -> Option<String> {
+    pub fn check_initial_configuration(&mut self, shard: &str, index: u64, members: &Configuration, node: &str) -> Option<String> {
         if *members == Configuration::default() {
             return None;
         }
         if index == 0 {
-            return self.members(shard, 0, members.clone(), node).0;
+            return self.configuration_changed(shard, 0, members.clone(), node).0;
         }
         let group = self.configurations.get(shard)?;
         let (at, known) = group.range(..=index).next_back()?;
@@ -128,7 +128,7 @@ impl Groups {
     }
 
     /// Returns a violation if a replica that was removed from its node is still a voter.
-    pub fn left(&self, shard: &str, id: u64) -> Option<String> {
+    pub fn check_removed_replica(&self, shard: &str, id: u64) -> Option<String> {
         let (at, last) = self.configurations.get(shard)?.last_key_value()?;
         let votes = last.voters.contains(&id) || last.outgoing.contains(&id);
         votes.then(|| {
@@ -144,20 +144,20 @@ impl Groups {
     }
 
     /// Records the time span of an injected fault.
-    pub fn fault(&mut self, from: Duration, until: Duration) {
+    pub fn record_fault(&mut self, from: Duration, until: Duration) {
         self.faults.push((from, until));
     }
 
     /// Records the start of a move.
-    pub fn began(&mut self, id: u64, why: &str, now: Duration) {
-        self.moves.entry(id).or_insert(Move { began: now, rehomes: is_rehoming(why), over: false });
+    pub fn move_started(&mut self, id: u64, why: &str, now: Duration) {
+        self.moves.entry(id).or_insert(Move { began: now, rehomes: is_rehoming(why), finished: false });
     }
 
     /// Records the completion of a move. Returns the coverage counters to increment and any violation. Only the first report counts.
-    pub fn ended(&mut self, id: u64, shard: &str, now: Duration) -> (Vec<&'static str>, Option<String>) {
+    pub fn move_completed(&mut self, id: u64, shard: &str, now: Duration) -> (Vec<&'static str>, Option<String>) {
         let joint = self.is_joint(shard);
-        let Some(over) = self.moves.get_mut(&id).filter(|under_way| !under_way.over) else { return (Vec::new(), None) };
-        over.over = true;
+        let Some(over) = self.moves.get_mut(&id).filter(|under_way| !under_way.finished) else { return (Vec::new(), None) };
+        over.finished = true;
         let mut rare = vec!["move completed"];
         if over.rehomes {
             rare.push("rehoming completed");
@@ -172,13 +172,13 @@ impl Groups {
     }
 
     /// Records the cancellation of a move. Returns true for the first report.
-    pub fn cancelled(&mut self, id: u64) -> bool {
-        let news = self.moves.get_mut(&id).filter(|under_way| !under_way.over);
-        news.map(|under_way| under_way.over = true).is_some()
+    pub fn move_cancelled(&mut self, id: u64) -> bool {
+        let news = self.moves.get_mut(&id).filter(|under_way| !under_way.finished);
+        news.map(|under_way| under_way.finished = true).is_some()
     }
 
     /// Records a change of a node's member state. Returns the coverage counter to increment for the first report of a removal.
-    pub fn node(&mut self, node: u64, state: &str) -> Option<&'static str> {
+    pub fn node_state_changed(&mut self, node: u64, state: &str) -> Option<&'static str> {
         match state {
             "draining" => {
                 self.draining.insert(node);
@@ -186,7 +186,7 @@ impl Groups {
             }
             "removed" => {
                 let rare = if self.draining.contains(&node) { "drained node removed" } else { "idle node removed" };
-                self.known.insert((node, "removed")).then_some(rare)
+                self.reported.insert((node, "removed")).then_some(rare)
             }
             _ => {
                 self.draining.remove(&node);
@@ -197,7 +197,7 @@ impl Groups {
 
     /// Records that a node participates in a group. Returns true the first time.
     pub fn joined(&mut self, node: u64) -> bool {
-        self.known.insert((node, "joined"))
+        self.reported.insert((node, "joined"))
     }
 }
 
@@ -212,79 +212,79 @@ mod tests {
 
     #[test]
     fn configurations_must_match_at_the_same_index_and_at_replica_start() {
-        let mut groups = Groups::default();
+        let mut groups = GroupChecker::default();
         let learner = configuration(&[1, 2, 3], &[], &[4]);
-        assert_eq!(groups.members("shard-0", 7, learner.clone(), "1"), (None, false));
-        assert_eq!(groups.members("shard-0", 7, learner.clone(), "2"), (None, false));
+        assert_eq!(groups.configuration_changed("shard-0", 7, learner.clone(), "1"), (None, false));
+        assert_eq!(groups.configuration_changed("shard-0", 7, learner.clone(), "2"), (None, false));
         let joint = configuration(&[1, 2, 4], &[1, 2, 3], &[]);
-        assert_eq!(groups.members("shard-0", 9, joint.clone(), "1"), (None, true));
-        assert!(groups.members("shard-0", 9, learner.clone(), "3").0.unwrap().starts_with("members: "));
-        assert_eq!(groups.begins("shard-0", 8, &learner, "4"), None);
-        assert_eq!(groups.begins("shard-0", 6, &joint, "4"), None, "no configuration is known at that index");
+        assert_eq!(groups.configuration_changed("shard-0", 9, joint.clone(), "1"), (None, true));
+        assert!(groups.configuration_changed("shard-0", 9, learner.clone(), "3").0.unwrap().starts_with("members: "));
+        assert_eq!(groups.check_initial_configuration("shard-0", 8, &learner, "4"), None);
+        assert_eq!(groups.check_initial_configuration("shard-0", 6, &joint, "4"), None, "no configuration is known at that index");
         assert_eq!(
-            groups.begins("shard-0", 8, &Configuration::default(), "4"),
+            groups.check_initial_configuration("shard-0", 8, &Configuration::default(), "4"),
             None,
             "the replica learns its configuration from the Raft log"
         );
-        assert_eq!(groups.begins("shard-0", 0, &configuration(&[1, 2, 3], &[], &[]), "1"), None);
-        assert!(groups.begins("shard-0", 0, &joint, "2").is_some(), "differs from the group's initial configuration");
-        assert!(groups.begins("shard-0", 8, &joint, "4").unwrap().contains("entry 7"));
+        assert_eq!(groups.check_initial_configuration("shard-0", 0, &configuration(&[1, 2, 3], &[], &[]), "1"), None);
+        assert!(groups.check_initial_configuration("shard-0", 0, &joint, "2").is_some(), "differs from the group's initial configuration");
+        assert!(groups.check_initial_configuration("shard-0", 8, &joint, "4").unwrap().contains("entry 7"));
         assert!(groups.any_joint());
     }
 
     #[test]
     fn a_move_counts_once_and_must_not_complete_in_a_joint_configuration() {
-        let mut groups = Groups::default();
+        let mut groups = GroupChecker::default();
         let second = Duration::from_secs;
-        groups.fault(second(1), second(2));
-        groups.began(1, "rehome", second(3));
-        groups.began(1, "rehome", second(4));
-        assert_eq!(groups.ended(1, "shard-0", second(5)), (vec!["move completed", "rehoming completed"], None));
-        assert_eq!(groups.ended(1, "shard-0", second(5)), (Vec::new(), None));
-        groups.began(2, "given-up", second(6));
-        groups.fault(second(7), second(9));
-        groups.members("shard-0", 9, configuration(&[1, 2, 4], &[1, 2, 3], &[]), "1");
-        let (rare, wrong) = groups.ended(2, "shard-0", second(8));
+        groups.record_fault(second(1), second(2));
+        groups.move_started(1, "rehome", second(3));
+        groups.move_started(1, "rehome", second(4));
+        assert_eq!(groups.move_completed(1, "shard-0", second(5)), (vec!["move completed", "rehoming completed"], None));
+        assert_eq!(groups.move_completed(1, "shard-0", second(5)), (Vec::new(), None));
+        groups.move_started(2, "given-up", second(6));
+        groups.record_fault(second(7), second(9));
+        groups.configuration_changed("shard-0", 9, configuration(&[1, 2, 4], &[1, 2, 3], &[]), "1");
+        let (rare, wrong) = groups.move_completed(2, "shard-0", second(8));
         assert_eq!(rare, ["move completed", "rehoming completed", "rehoming overlapped another fault"]);
         assert!(wrong.unwrap().starts_with("placement: "));
-        groups.began(3, "drain", second(9));
-        assert!(groups.cancelled(3) && !groups.cancelled(3) && !groups.cancelled(4));
+        groups.move_started(3, "drain", second(9));
+        assert!(groups.move_cancelled(3) && !groups.move_cancelled(3) && !groups.move_cancelled(4));
     }
 
     #[test]
     fn a_current_or_outgoing_voter_must_not_be_removed() {
-        let mut groups = Groups::default();
-        groups.members("shard-0", 9, configuration(&[1, 2, 4], &[1, 2, 3], &[5]), "1");
-        assert!(groups.left("shard-0", 3).is_some() && groups.left("shard-0", 4).is_some());
-        assert_eq!((groups.left("shard-0", 5), groups.left("shard-0", 6)), (None, None));
-        groups.members("shard-0", 10, configuration(&[1, 2, 4], &[], &[]), "1");
-        assert_eq!(groups.left("shard-0", 3), None);
+        let mut groups = GroupChecker::default();
+        groups.configuration_changed("shard-0", 9, configuration(&[1, 2, 4], &[1, 2, 3], &[5]), "1");
+        assert!(groups.check_removed_replica("shard-0", 3).is_some() && groups.check_removed_replica("shard-0", 4).is_some());
+        assert_eq!((groups.check_removed_replica("shard-0", 5), groups.check_removed_replica("shard-0", 6)), (None, None));
+        groups.configuration_changed("shard-0", 10, configuration(&[1, 2, 4], &[], &[]), "1");
+        assert_eq!(groups.check_removed_replica("shard-0", 3), None);
     }
 
     #[test]
     fn a_replica_id_belongs_to_one_data_directory() {
-        let mut groups = Groups::default();
-        groups.starts(1, 100);
-        groups.starts(2, 200);
-        assert_eq!(groups.replica(1, "shard-0", 5), None);
-        assert_eq!(groups.replica(1, "shard-0", 5), None);
-        assert_eq!(groups.replica(2, "shard-1", 5), None, "replica ids are per group");
-        assert!(groups.replica(2, "shard-0", 5).unwrap().starts_with("identity: "));
-        groups.starts(1, 101);
-        assert!(groups.replica(1, "shard-0", 5).is_some(), "same node, different data directory");
+        let mut groups = GroupChecker::default();
+        groups.node_started(1, 100);
+        groups.node_started(2, 200);
+        assert_eq!(groups.replica_started(1, "shard-0", 5), None);
+        assert_eq!(groups.replica_started(1, "shard-0", 5), None);
+        assert_eq!(groups.replica_started(2, "shard-1", 5), None, "replica ids are per group");
+        assert!(groups.replica_started(2, "shard-0", 5).unwrap().starts_with("identity: "));
+        groups.node_started(1, 101);
+        assert!(groups.replica_started(1, "shard-0", 5).is_some(), "same node, different data directory");
     }
 
     #[test]
     fn a_non_member_must_not_participate_in_any_group() {
-        let mut groups = Groups::default();
+        let mut groups = GroupChecker::default();
         let (then, now) = (Duration::from_secs(1), Duration::from_secs(2));
-        groups.outside(4, then);
-        assert!(groups.takes_part(4, "metadata", now).is_some() && groups.takes_part(3, "metadata", now).is_none());
-        assert!(groups.takes_part(4, "metadata", then).is_none(), "the previous incarnation was still stopping");
-        groups.taken_in(4);
-        assert!(groups.takes_part(4, "metadata", now).is_none());
+        groups.non_member(4, then);
+        assert!(groups.check_participation(4, "metadata", now).is_some() && groups.check_participation(3, "metadata", now).is_none());
+        assert!(groups.check_participation(4, "metadata", then).is_none(), "the previous incarnation was still stopping");
+        groups.node_admitted(4);
+        assert!(groups.check_participation(4, "metadata", now).is_none());
         assert_eq!((groups.joined(4), groups.joined(4)), (true, false));
-        assert_eq!((groups.node(4, "draining"), groups.node(4, "removed")), (None, Some("drained node removed")));
-        assert_eq!(groups.node(4, "removed"), None);
+        assert_eq!((groups.node_state_changed(4, "draining"), groups.node_state_changed(4, "removed")), (None, Some("drained node removed")));
+        assert_eq!(groups.node_state_changed(4, "removed"), None);
     }
 }

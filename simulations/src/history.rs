@@ -3,7 +3,7 @@
 //! The workload records the start and the response of each call, and the history numbers these events in one global order. After
 //! convergence, the final content of every replica is recorded too. That content gives each record its offset, so the check needs no
 //! search: each offset needs a linearization point, the points must increase with the offsets, and each call narrows their possible range
-//! (`line.rs`). The check is O(n log n) in the number of records sent, stored and returned.
+//! (`timeline.rs`). The check is O(n log n) in the number of records sent, stored and returned.
 //!
 //! | rule | invariant |
 //! |---|---|
@@ -21,10 +21,10 @@
 //! effect at any time after it was sent. The checker uses no clock, and sees a record only as an id and a digest.
 
 mod counts;
-mod finding;
-mod judge;
-mod line;
-mod settle;
+mod violations;
+mod checker;
+mod timeline;
+mod replicas;
 #[cfg(test)]
 mod tests;
 
@@ -35,7 +35,7 @@ use millpond::id::{NodeId, Offset, ShardId};
 
 /// The bit set in the id of a record that was not sent by an append in this history. Such a record occupies an offset, and all replicas and
 /// reads must agree on it. Tails do not return it, and the sender ledger checks whether it should be stored.
-pub const OUTSIDE: u64 = 1 << 63;
+pub const EXTERNAL_ID_BIT: u64 = 1 << 63;
 
 /// A position in the global event order, starting at 1. A call is identified by its start event.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,7 +49,7 @@ impl fmt::Display for Event {
 
 /// The final outcome of an append as the client sees it, over all attempts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum AppendResult {
     /// An attempt returned 204, so all records are stored.
     Stored,
     /// No attempt succeeded, and at least one returned 503 or 504 or got no response.
@@ -60,7 +60,7 @@ pub enum Outcome {
 
 /// A record in an append request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sent {
+pub struct SentRecord {
     /// Unique within the run.
     pub id: u64,
     /// A digest of the record's bytes.
@@ -73,26 +73,26 @@ pub struct Sent {
 
 /// A record stored by a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct StoredRecord {
     pub offset: Offset,
     pub id: u64,
     /// A digest of the record's bytes.
     pub digest: u64,
 }
 
-/// All client calls and responses of a run. An append that never ends counts as [`Outcome::Maybe`]. Other unfinished calls are ignored.
+/// All client calls and responses of a run. An append that never ends counts as [`AppendResult::Maybe`]. Other unfinished calls are ignored.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     now: Event,
-    appends: Calls<Request, Outcome>,
+    appends: Calls<AppendRequest, AppendResult>,
     sent: BTreeSet<u64>,
-    reads: Calls<Question, View>,
+    reads: Calls<ReadRequest, ReadResponse>,
     searches: Calls<u64, u64>,
-    queries: Calls<(), Selected>,
+    queries: Calls<(), QueryMatches>,
     counts: Calls<u64, u64>,
     local_reads: Vec<LocalRead>,
     tails: BTreeMap<Event, Tail>,
-    contents: BTreeMap<ShardId, BTreeMap<NodeId, Vec<Held>>>,
+    contents: BTreeMap<ShardId, BTreeMap<NodeId, Vec<StoredRecord>>>,
     excluded: BTreeSet<(ShardId, NodeId)>,
 }
 
@@ -100,39 +100,39 @@ type Calls<Q, A> = BTreeMap<Event, Call<Q, A>>;
 
 #[derive(Clone, Debug)]
 struct Call<Q, A> {
-    asked: Q,
-    answer: Option<(Event, A)>,
+    request: Q,
+    response: Option<(Event, A)>,
 }
 
 #[derive(Clone, Debug)]
-struct Request {
+struct AppendRequest {
     producer: u64,
-    records: Vec<Sent>,
+    records: Vec<SentRecord>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Question {
+struct ReadRequest {
     node: NodeId,
     shard: ShardId,
     from: Offset,
 }
 
 #[derive(Clone, Debug)]
-struct View {
+struct ReadResponse {
     ids: Vec<u64>,
     end: Offset,
 }
 
 /// The records that match a query, split into those it returned and those it would have returned had they been stored.
 #[derive(Clone, Debug)]
-struct Selected {
+struct QueryMatches {
     found: Vec<u64>,
     missed: Vec<u64>,
 }
 
 #[derive(Clone, Debug)]
 struct LocalRead {
-    asked: Question,
+    request: ReadRequest,
     returned: Event,
     ids: Vec<u64>,
 }
@@ -142,25 +142,25 @@ struct Tail {
     start: BTreeMap<ShardId, Offset>,
     /// For a filtered tail, the ids of the matching records.
     wanted: Option<BTreeSet<u64>>,
-    shown: Vec<Shown>,
+    records: Vec<TailRecord>,
     closed: Option<(Event, BTreeMap<ShardId, Offset>)>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Shown {
+struct TailRecord {
     at: Event,
     shard: ShardId,
     offset: Offset,
     id: u64,
 }
 
-impl Call<Request, Outcome> {
+impl Call<AppendRequest, AppendResult> {
     fn stored(&self) -> Option<Event> {
-        self.answer.as_ref().and_then(|(at, outcome)| (*outcome == Outcome::Stored).then_some(*at))
+        self.response.as_ref().and_then(|(at, outcome)| (*outcome == AppendResult::Stored).then_some(*at))
     }
 
     fn refused(&self) -> Option<Event> {
-        self.answer.as_ref().and_then(|(at, outcome)| (*outcome == Outcome::Refused).then_some(*at))
+        self.response.as_ref().and_then(|(at, outcome)| (*outcome == AppendResult::Refused).then_some(*at))
     }
 }
 
@@ -168,19 +168,19 @@ impl History {
     /// Records the first attempt of an append. `records` is in request order.
     ///
     /// Panics if an id was already sent, or if final content has been recorded.
-    pub fn begin_append(&mut self, producer: u64, records: Vec<Sent>) -> Event {
+    pub fn begin_append(&mut self, producer: u64, records: Vec<SentRecord>) -> Event {
         assert!(self.contents.is_empty(), "append started after final content was recorded");
         for record in &records {
             assert!(self.sent.insert(record.id), "id {} was already sent", record.id);
         }
         let at = self.next();
-        begin(&mut self.appends, at, Request { producer, records })
+        begin(&mut self.appends, at, AppendRequest { producer, records })
     }
 
     /// Records the final outcome of an append. Retries are not recorded, because they reuse the idempotency key.
     ///
     /// Panics if `call` is not an open append.
-    pub fn end_append(&mut self, call: Event, outcome: Outcome) {
+    pub fn end_append(&mut self, call: Event, outcome: AppendResult) {
         let at = self.next();
         end(&mut self.appends, call, at, outcome);
     }
@@ -188,7 +188,7 @@ impl History {
     /// Records the start of a linearizable read by offset.
     pub fn begin_read(&mut self, node: NodeId, shard: ShardId, from: Offset) -> Event {
         let at = self.next();
-        begin(&mut self.reads, at, Question { node, shard, from })
+        begin(&mut self.reads, at, ReadRequest { node, shard, from })
     }
 
     /// Records a read's response. `ids` starts at the requested offset. `end` is the shard's next offset at the time of the read, even if
@@ -197,13 +197,13 @@ impl History {
     /// Panics if `call` is not an open read.
     pub fn end_read(&mut self, call: Event, ids: Vec<u64>, end: Offset) {
         let at = self.next();
-        self::end(&mut self.reads, call, at, View { ids, end });
+        self::end(&mut self.reads, call, at, ReadResponse { ids, end });
     }
 
     /// Records a read from a node's local replica, which may be stale.
     pub fn local_read(&mut self, node: NodeId, shard: ShardId, from: Offset, ids: Vec<u64>) {
         let returned = self.next();
-        self.local_reads.push(LocalRead { asked: Question { node, shard, from }, returned, ids });
+        self.local_reads.push(LocalRead { request: ReadRequest { node, shard, from }, returned, ids });
     }
 
     /// Records the start of a query for one record across all shards.
@@ -232,7 +232,7 @@ impl History {
     /// Panics if `call` is not an open query.
     pub fn end_query(&mut self, call: Event, found: Vec<u64>, missed: Vec<u64>) {
         let at = self.next();
-        end(&mut self.queries, call, at, Selected { found, missed });
+        end(&mut self.queries, call, at, QueryMatches { found, missed });
     }
 
     /// Records the start of a count of one producer's records across all shards.
@@ -252,16 +252,16 @@ impl History {
     /// Records the start of an unfiltered tail at the given offsets. Shards that are not listed start at 0.
     pub fn open_tail(&mut self, start: BTreeMap<ShardId, Offset>) -> Event {
         let at = self.next();
-        self.tails.insert(at, Tail { start, wanted: None, shown: Vec::new(), closed: None });
+        self.tails.insert(at, Tail { start, wanted: None, records: Vec::new(), closed: None });
         at
     }
 
     /// Records the next record of a tail. The caller must sort the tail's initial backlog by offset.
     ///
     /// Panics if `tail` is not an open tail.
-    pub fn tail_showed(&mut self, tail: Event, shard: ShardId, offset: Offset, id: u64) {
+    pub fn record_tail_output(&mut self, tail: Event, shard: ShardId, offset: Offset, id: u64) {
         let at = self.next();
-        self.open(tail).shown.push(Shown { at, shard, offset, id });
+        self.open(tail).records.push(TailRecord { at, shard, offset, id });
     }
 
     /// Closes a tail, which claims to have returned every record below `cursors`. Unlisted shards and tails that are never closed are not
@@ -276,7 +276,7 @@ impl History {
     /// Marks a tail as filtered. `wanted` holds every record sent in the run that matches the filter.
     ///
     /// Panics if `tail` is not a tail.
-    pub fn tail_wants(&mut self, tail: Event, wanted: BTreeSet<u64>) {
+    pub fn set_tail_matches(&mut self, tail: Event, wanted: BTreeSet<u64>) {
         let known = self.tails.get_mut(&tail).unwrap_or_else(|| panic!("the call at {tail} is not a tail"));
         known.wanted = Some(wanted);
     }
@@ -284,7 +284,7 @@ impl History {
     /// Records a replica's content after convergence, in stored order.
     ///
     /// Panics if it was already recorded.
-    pub fn final_content(&mut self, node: NodeId, shard: ShardId, records: Vec<Held>) {
+    pub fn final_content(&mut self, node: NodeId, shard: ShardId, records: Vec<StoredRecord>) {
         let earlier = self.contents.entry(shard).or_default().insert(node, records);
         assert!(earlier.is_none(), "the content of {shard} on node {node} was already recorded");
     }
@@ -305,18 +305,18 @@ impl History {
     }
 }
 
-fn begin<Q, A>(calls: &mut Calls<Q, A>, at: Event, asked: Q) -> Event {
-    calls.insert(at, Call { asked, answer: None });
+fn begin<Q, A>(calls: &mut Calls<Q, A>, at: Event, request: Q) -> Event {
+    calls.insert(at, Call { request, response: None });
     at
 }
 
 fn end<Q, A>(calls: &mut Calls<Q, A>, call: Event, at: Event, answer: A) {
-    let open = calls.get_mut(&call).filter(|call| call.answer.is_none());
-    open.unwrap_or_else(|| panic!("the call at {call} is not open")).answer = Some((at, answer));
+    let open = calls.get_mut(&call).filter(|call| call.response.is_none());
+    open.unwrap_or_else(|| panic!("the call at {call} is not open")).response = Some((at, answer));
 }
 
 /// Checks a history against all rules. Each violation message starts with the name of its rule. Only the first few violations per rule are
 /// returned, followed by a count of the rest.
 pub fn check(history: &History) -> Vec<String> {
-    judge::judge(history)
+    checker::check(history)
 }

@@ -1,30 +1,30 @@
 //! Deterministic simulation tests for Millpond. Each run depends only on its seed, so every failure can be reproduced.
 //!
-//! - [`world`] runs a whole cluster for one [`case`]. [`draw`] generates a case from a seed, and [`shrink`] minimizes a failing one.
-//! - [`node`] is a simulated node, [`ground`] its simulated host, and [`network`] the network between nodes.
+//! - [`world`] runs a whole cluster for one [`case`]. [`generator`] generates a case from a seed, and [`shrink`] minimizes a failing one.
+//! - [`node`] is a simulated node, [`environment`] its simulated host, and [`network`] the network between nodes.
 //! - [`faults`] injects faults, [`operate`] performs operator actions, and [`membership`] inspects the cluster's membership state.
 //! - [`workload`] contains the clients. [`history`] records their calls and checks linearizability.
 //! - [`observe`], [`groups`] and [`trace`] record and check the events that nodes emit.
-//! - [`naive`] is a reference LogQL evaluator. [`asking`] uses it to check random queries against a cluster under faults.
+//! - [`reference`] is a reference LogQL evaluator. [`query_check`] uses it to check random queries against a cluster under faults.
 //! - [`fuzz`] generates reproducible malformed inputs for parsers and decoders.
 //! - [`wal`] tests one WAL against a [`model`], on a disk with lost writes, torn writes and bit flips.
 
 mod access;
-pub mod asking;
+pub mod query_check;
 pub mod case;
 pub mod client;
-pub mod copies;
-pub mod draw;
+pub mod disk_checks;
+pub mod generator;
 pub mod faults;
 pub mod fuzz;
-pub mod ground;
+pub mod environment;
 pub mod groups;
 pub mod history;
-pub mod lies;
+pub mod block_corruption;
 pub mod membership;
 mod memory;
 pub mod model;
-pub mod naive;
+pub mod reference;
 pub mod network;
 pub mod node;
 pub mod observe;

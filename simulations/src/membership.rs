@@ -7,27 +7,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use millpond::cluster::Cluster;
+use millpond::cluster::ClusterState;
 use millpond::id::{NodeId, ReplicaId, ShardId};
 use millpond::placement::{MemberState, Placement};
 
-use crate::node::{Fate, Node};
+use crate::node::{DesiredState, Node};
 
 /// Returns the newest metadata state that any incarnation of any node has applied. It includes everything that a node has acted on.
-pub fn latest(nodes: &[Arc<Node>]) -> Arc<Cluster> {
-    let known = nodes.iter().map(|node| node.known());
+pub fn latest(nodes: &[Arc<Node>]) -> Arc<ClusterState> {
+    let known = nodes.iter().map(|node| node.latest_cluster());
     known.max_by_key(|cluster| cluster.applied()).unwrap_or_default()
 }
 
 /// Returns a node's member state, or `None` if it is not a member with its current data directory.
-pub fn state(cluster: &Cluster, node: &Node) -> Option<MemberState> {
+pub fn state(cluster: &ClusterState, node: &Node) -> Option<MemberState> {
     let member = cluster.members().get(&node.id)?;
-    let belongs = node.store() == Some(member.store) && node.fate() == Fate::Lives;
+    let belongs = node.data_dir_id() == Some(member.store) && node.desired_state() == DesiredState::Running;
     belongs.then_some(member.state).filter(|state| *state != MemberState::Removed)
 }
 
 /// Returns true if a member can lose all its data without any group losing its majority or its last replica.
-pub fn can_bear(nodes: &[Arc<Node>], lost: &Node) -> bool {
+pub fn can_tolerate_loss(nodes: &[Arc<Node>], lost: &Node) -> bool {
     let cluster = latest(nodes);
     if cluster.shards().shards.is_empty() || state(&cluster, lost).is_none() {
         return false;
@@ -38,7 +38,7 @@ pub fn can_bear(nodes: &[Arc<Node>], lost: &Node) -> bool {
         .map(|node| node.id)
         .collect();
     groups(&cluster).all(|placement| {
-        let after = cluster.moves().get(&placement.shard).map(|under_way| under_way.outcome(placement));
+        let after = cluster.moves().get(&placement.shard).map(|under_way| under_way.placement_after(placement));
         [Some(placement.clone()), after].iter().flatten().all(|placement| {
             let replicas = &placement.replicas;
             let hit = replicas.iter().filter(|(node, id)| bad.contains(node) || cluster.lost().contains(id)).count();
@@ -47,19 +47,19 @@ pub fn can_bear(nodes: &[Arc<Node>], lost: &Node) -> bool {
     })
 }
 
-fn groups(cluster: &Cluster) -> impl Iterator<Item = &Placement> {
+fn groups(cluster: &ClusterState) -> impl Iterator<Item = &Placement> {
     cluster.shards().shards.iter().chain(cluster.placement(ShardId::METADATA))
 }
 
 /// Returns true if a shard has an intact replica placed on this member.
-pub fn holds(cluster: &Cluster, node: &Node, shard: ShardId) -> bool {
+pub fn has_replica(cluster: &ClusterState, node: &Node, shard: ShardId) -> bool {
     let placed = cluster.placement(shard).and_then(|placement| placement.replicas.get(&node.id));
     state(cluster, node).is_some() && placed.is_some_and(|replica| !cluster.lost().contains(replica))
 }
 
 /// Returns a placement problem that should not exist after convergence: a move in progress, a replica on a lost or draining node although
 /// another node could take it, or a wrong replica count.
-pub fn misplaced(cluster: &Cluster, nodes: &[Arc<Node>]) -> Option<String> {
+pub fn placement_problem(cluster: &ClusterState, nodes: &[Arc<Node>]) -> Option<String> {
     if cluster.shards().shards.is_empty() {
         return Some("the shards have not been placed".to_owned());
     }
@@ -69,26 +69,26 @@ pub fn misplaced(cluster: &Cluster, nodes: &[Arc<Node>]) -> Option<String> {
     }
     let states: BTreeMap<NodeId, MemberState> =
         nodes.iter().filter_map(|node| Some((node.id, state(cluster, node)?))).collect();
-    let whole = |id: &NodeId| nodes.iter().any(|node| node.id == *id && !node.is_damaged());
+    let is_intact = |id: &NodeId| nodes.iter().any(|node| node.id == *id && !node.is_damaged());
     groups(cluster).find_map(|placement| {
-        let lives = |(node, replica): &(&NodeId, &ReplicaId)| {
+        let is_available = |(node, replica): &(&NodeId, &ReplicaId)| {
             states.get(*node) == Some(&MemberState::Active) && !cluster.lost().contains(*replica)
         };
-        let lacking = placement.replicas.iter().find(|seat| !lives(seat)).map(|(node, _)| *node);
-        let could = states.iter().find(|(node, state)| {
+        let lacking = placement.replicas.iter().find(|location| !is_available(location)).map(|(node, _)| *node);
+        let candidate = states.iter().find(|(node, state)| {
             let has = placement.replicas.get(*node).is_some_and(|replica| !cluster.lost().contains(replica));
-            **state == MemberState::Active && whole(node) && !has
+            **state == MemberState::Active && is_intact(node) && !has
         });
-        let (shard, copies) = (placement.shard, placement.replicas.len());
-        if let (Some(bad), Some((good, _))) = (lacking, could) {
+        let (shard, replica_count) = (placement.shard, placement.replicas.len());
+        if let (Some(bad), Some((good, _))) = (lacking, candidate) {
             return Some(format!("{shard} has a replica on node {bad} that should have moved to node {good}"));
         }
         // The placer chooses the number of metadata voters.
-        let wanted = cluster.copies() as usize;
-        if shard == ShardId::METADATA || copies == wanted || copies < wanted && could.is_none() {
+        let wanted = cluster.replication_factor() as usize;
+        if shard == ShardId::METADATA || replica_count == wanted || replica_count < wanted && candidate.is_none() {
             return None;
         }
         // A surplus replica is kept while one of the other replicas is unavailable.
-        (copies < wanted || lacking.is_none()).then(|| format!("{shard} has {copies} replicas instead of {wanted}"))
+        (replica_count < wanted || lacking.is_none()).then(|| format!("{shard} has {replica_count} replicas instead of {wanted}"))
     })
 }

@@ -4,28 +4,28 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond_actors::site::memory::Account;
+use millpond_actors::context::memory::MemoryPool;
 use tokio::time::sleep;
 
 use crate::node::Node;
-use crate::observe::Observed;
+use crate::observe::Observer;
 
 /// Polling interval, in virtual time.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time for a query's cancellation to reach other nodes. A failed query returns before they learn of it.
-const NEWS: Duration = Duration::from_millis(500);
+const CANCELLATION_DELAY: Duration = Duration::from_millis(500);
 
 /// Returns a node's memory pools, or none if it is down.
-fn accounts(node: &Node) -> Vec<(&'static str, Account)> {
-    let of = |up: crate::node::Up| vec![("requests", up.site.memory.requests), ("queries", up.site.memory.queries)];
+fn pools(node: &Node) -> Vec<(&'static str, MemoryPool)> {
+    let of = |up: crate::node::RunningNode| vec![("requests", up.context.memory.requests), ("queries", up.context.memory.queries)];
     node.up().map(of).unwrap_or_default()
 }
 
 /// Checks the memory limits periodically until cancelled.
-pub(crate) async fn watch(nodes: Vec<Arc<Node>>, observed: Arc<Observed>) {
+pub(crate) async fn watch(nodes: Vec<Arc<Node>>, observed: Arc<Observer>) {
     loop {
         for node in &nodes {
-            for (what, account) in accounts(node) {
+            for (what, account) in pools(node) {
                 let (used, planned) = (account.used(), account.planned());
                 if used > planned {
                     let node = node.id;
@@ -36,15 +36,15 @@ pub(crate) async fn watch(nodes: Vec<Arc<Node>>, observed: Arc<Observed>) {
                 }
             }
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Waits for cancellations to propagate, then returns a violation if any memory is still reserved.
-pub(crate) async fn left(nodes: &[Arc<Node>]) -> Option<String> {
-    sleep(NEWS).await;
+pub(crate) async fn find_leak(nodes: &[Arc<Node>]) -> Option<String> {
+    sleep(CANCELLATION_DELAY).await;
     nodes.iter().find_map(|node| {
-        let charged = accounts(node).into_iter().find(|(_, account)| account.used() > 0)?;
+        let charged = pools(node).into_iter().find(|(_, account)| account.used() > 0)?;
         let (what, account) = charged;
         Some(format!("node {} still reserves {} bytes for {what} after all have finished", node.id, account.used()))
     })

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 
-use millpond::entry::{Entry, HardState, Position, Recovered};
+use millpond::entry::{Entry, HardState, Position, RecoveredRaftLog};
 use millpond::id::{Index, ReplicaId, ShardId};
-use millpond::storage::wal::LogOp;
+use millpond::storage::wal::RaftLogOp;
 
 /// Identifies one Raft log in the WAL.
-pub type Owner = (ShardId, ReplicaId);
+pub type RaftLogId = (ShardId, ReplicaId);
 
 /// An atomic change to a Raft log. A crash may preserve any prefix of the steps.
 #[derive(Clone)]
@@ -41,13 +41,13 @@ impl fmt::Debug for Step {
 
 /// The Raft logs of all replicas on a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Model {
-    logs: BTreeMap<Owner, Recovered>,
+pub struct WalModel {
+    raft_logs: BTreeMap<RaftLogId, RecoveredRaftLog>,
 }
 
-impl Model {
-    pub fn step(&mut self, owner: Owner, step: &Step) {
-        let log = self.logs.entry(owner).or_default();
+impl WalModel {
+    pub fn step(&mut self, owner: RaftLogId, step: &Step) {
+        let log = self.raft_logs.entry(owner).or_default();
         match step {
             Step::HardState(state) => log.hard_state = *state,
             Step::Truncate(from) => log.entries.retain(|entry| entry.index < *from),
@@ -62,47 +62,47 @@ impl Model {
                 log.entries.clear();
                 (log.trimmed, log.hard_state) = (*at, *state);
             }
-            Step::Forget => drop(self.logs.remove(&owner)),
+            Step::Forget => drop(self.raft_logs.remove(&owner)),
         }
     }
 
     /// Returns the Raft log of one replica.
-    pub fn log(&self, owner: Owner) -> Recovered {
-        self.logs.get(&owner).cloned().unwrap_or_default()
+    pub fn raft_log(&self, owner: RaftLogId) -> RecoveredRaftLog {
+        self.raft_logs.get(&owner).cloned().unwrap_or_default()
     }
 
     /// Returns the Raft logs as recovery should load them, with each commit index clamped to its log.
-    pub fn as_loaded(&self) -> BTreeMap<Owner, Recovered> {
-        let mut logs = self.logs.clone();
+    pub fn as_loaded(&self) -> BTreeMap<RaftLogId, RecoveredRaftLog> {
+        let mut logs = self.raft_logs.clone();
         for log in logs.values_mut() {
-            log.hard_state.commit = log.hard_state.commit.clamp(log.trimmed.index, last(log));
+            log.hard_state.commit = log.hard_state.commit.clamp(log.trimmed.index, last_index(log));
         }
         logs
     }
 }
 
 /// Returns the last index of a Raft log.
-pub fn last(log: &Recovered) -> Index {
+pub fn last_index(log: &RecoveredRaftLog) -> Index {
     log.entries.last().map_or(log.trimmed.index, |entry| entry.index)
 }
 
 /// Splits an operation into atomic steps, for a Raft log whose last index is `end`.
-pub fn steps(op: &LogOp, end: Index) -> Vec<Step> {
+pub fn steps(op: &RaftLogOp, end: Index) -> Vec<Step> {
     match op {
-        LogOp::Append { truncate_from, entries, hard_state } => {
+        RaftLogOp::Append { truncate_from, entries, hard_state } => {
             let first = entries.first().map(|entry| entry.index);
             let cut = truncate_from.iter().copied().chain(first).min().filter(|from| *from <= end);
             let state = hard_state.map(Step::HardState);
             let entries = entries.iter().cloned().map(Step::Entry);
             state.into_iter().chain(cut.map(Step::Truncate)).chain(entries).collect()
         }
-        LogOp::Trim { through } => vec![Step::Trim(*through)],
-        LogOp::Install { at, hard_state } => vec![Step::Install(*at, *hard_state)],
+        RaftLogOp::Trim { through } => vec![Step::Trim(*through)],
+        RaftLogOp::Install { at, hard_state } => vec![Step::Install(*at, *hard_state)],
     }
 }
 
 /// Formats each Raft log on one line, for failure reports.
-pub fn describe(logs: &BTreeMap<Owner, Recovered>) -> String {
+pub fn describe(logs: &BTreeMap<RaftLogId, RecoveredRaftLog>) -> String {
     let mut text = String::new();
     for ((shard, replica), log) in logs {
         let entries: Vec<String> = log.entries.iter().map(describe_entry).collect();

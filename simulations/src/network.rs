@@ -1,27 +1,27 @@
 //! The simulated network. It delays, drops, duplicates and reorders frames using its own random stream, and supports partitions. Frames are
-//! opaque here; `lies` corrupts their contents.
+//! opaque here; `block_corruption` corrupts their contents.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use millpond::cluster::Arrival;
+use millpond::cluster::ArrivalDecision;
 use millpond::id::NodeId;
-use millpond::storage::lossy::Draws;
+use millpond::storage::lossy::SeededRng;
 use millpond_actors::env::{Frame, PeerLink};
 use millpond_actors::links::Links;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::lies;
-use crate::node::{Ending, Life};
-use crate::observe::Observed;
+use crate::block_corruption;
+use crate::node::{StopReason, SimIncarnation};
+use crate::observe::Observer;
 
 /// Delay before reconnecting after a connection is dropped.
-const REDIAL: Duration = Duration::from_millis(50);
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 
 /// Loss, duplication and latency on links that are not partitioned.
 #[derive(Clone, Copy, Debug)]
-pub struct Weather {
+pub struct NetworkConditions {
     /// Frames dropped, per thousand.
     pub drop: u64,
     /// Frames duplicated, per thousand.
@@ -33,16 +33,16 @@ pub struct Weather {
 }
 
 /// A node's process and the handle that receives its frames.
-type End = (Arc<Life>, Links);
+type Endpoint = (Arc<SimIncarnation>, Links);
 
 struct State {
-    draws: Draws,
-    weather: Weather,
-    ends: BTreeMap<NodeId, End>,
+    rng: SeededRng,
+    conditions: NetworkConditions,
+    endpoints: BTreeMap<NodeId, Endpoint>,
     /// Processes that were replaced by another process of the same node. They keep trying to connect.
-    displaced: BTreeMap<NodeId, End>,
+    displaced: BTreeMap<NodeId, Endpoint>,
     /// The latest arrival time in each direction.
-    last: BTreeMap<(NodeId, NodeId), Instant>,
+    last_arrival: BTreeMap<(NodeId, NodeId), Instant>,
     /// Number of active faults that block each direction.
     cuts: BTreeMap<(NodeId, NodeId), u32>,
 }
@@ -52,8 +52,8 @@ struct State {
 pub struct Network {
     state: Arc<Mutex<State>>,
     /// Sealed blocks corrupted in transit, per thousand.
-    spoiled: u64,
-    observed: Arc<Observed>,
+    corruption_per_mille: u64,
+    observed: Arc<Observer>,
 }
 
 impl std::fmt::Debug for Network {
@@ -63,91 +63,91 @@ impl std::fmt::Debug for Network {
 }
 
 impl Network {
-    pub fn new(seed: u64, weather: Weather, spoiled: u64, observed: Arc<Observed>) -> Self {
+    pub fn new(seed: u64, conditions: NetworkConditions, corruption_per_mille: u64, observed: Arc<Observer>) -> Self {
         let state = State {
-            draws: Draws::new(seed),
-            weather,
-            ends: BTreeMap::new(),
+            rng: SeededRng::new(seed),
+            conditions,
+            endpoints: BTreeMap::new(),
             displaced: BTreeMap::new(),
-            last: BTreeMap::new(),
+            last_arrival: BTreeMap::new(),
             cuts: BTreeMap::new(),
         };
-        Self { state: Arc::new(Mutex::new(state)), spoiled, observed }
+        Self { state: Arc::new(Mutex::new(state)), corruption_per_mille, observed }
     }
 
     /// Connects a process to the network. If its node already has a connected process, the peers decide which one to keep.
-    pub fn attach(&self, life: &Arc<Life>, links: &Links) {
-        if self.state().ends.contains_key(&life.node) {
-            tokio::spawn(self.clone().arrive(Arc::clone(life), links.clone()));
+    pub fn attach(&self, incarnation: &Arc<SimIncarnation>, links: &Links) {
+        if self.state().endpoints.contains_key(&incarnation.node) {
+            tokio::spawn(self.clone().attach_duplicate(Arc::clone(incarnation), links.clone()));
         } else {
-            self.enter(life, links);
+            self.register(incarnation, links);
         }
     }
 
     /// Handles a duplicate process of a node. As in the real transport, each peer probes the process that it is already connected to.
-    async fn arrive(self, life: Arc<Life>, links: Links) {
-        while life.is_alive() {
-            let ends = self.state().ends.clone();
-            let reaches = |peer: &NodeId| self.passes(life.node, *peer) && self.passes(*peer, life.node);
+    async fn attach_duplicate(self, incarnation: Arc<SimIncarnation>, links: Links) {
+        while incarnation.is_alive() {
+            let ends = self.state().endpoints.clone();
+            let reaches = |peer: &NodeId| self.is_reachable(incarnation.node, *peer) && self.is_reachable(*peer, incarnation.node);
             let mut waits = false;
-            for (peer, (_, others)) in ends.iter().filter(|(peer, _)| **peer != life.node && reaches(peer)) {
-                let answered = matches!(timeout(REDIAL * 20, others.probe(life.node)).await, Ok(Ok(_)));
-                let connected = self.state().ends.contains_key(&life.node) && others.accepts(life.node);
-                match Arrival::of(connected, answered) {
-                    Arrival::Welcome => {}
-                    Arrival::Twin => return links.has_twin(format!("a host connected to node {peer}")),
-                    Arrival::Waits => waits = true,
+            for (peer, (_, others)) in ends.iter().filter(|(peer, _)| **peer != incarnation.node && reaches(peer)) {
+                let answered = matches!(timeout(RECONNECT_DELAY * 20, others.probe(incarnation.node)).await, Ok(Ok(_)));
+                let connected = self.state().endpoints.contains_key(&incarnation.node) && others.is_connected(incarnation.node);
+                match ArrivalDecision::of(connected, answered) {
+                    ArrivalDecision::Accept => {}
+                    ArrivalDecision::Duplicate => return links.report_duplicate_process(format!("a host connected to node {peer}")),
+                    ArrivalDecision::Wait => waits = true,
                 }
             }
             if !waits {
-                return self.enter(&life, &links);
+                return self.register(&incarnation, &links);
             }
-            sleep(REDIAL).await;
+            sleep(RECONNECT_DELAY).await;
         }
     }
 
     /// Registers a process and connects it to every other node.
-    fn enter(&self, life: &Arc<Life>, links: &Links) {
-        let others: Vec<NodeId> = self.state().ends.keys().copied().collect();
-        let before = self.state().ends.insert(life.node, (Arc::clone(life), links.clone()));
+    fn register(&self, incarnation: &Arc<SimIncarnation>, links: &Links) {
+        let others: Vec<NodeId> = self.state().endpoints.keys().copied().collect();
+        let before = self.state().endpoints.insert(incarnation.node, (Arc::clone(incarnation), links.clone()));
         if let Some(before) = before.filter(|(before, _)| before.is_alive()) {
-            self.state().displaced.insert(life.node, before);
+            self.state().displaced.insert(incarnation.node, before);
         }
         for other in others {
-            self.dial(life.node, other);
+            self.dial(incarnation.node, other);
         }
     }
 
     /// Disconnects a process that has stopped.
-    pub fn detach(&self, life: &Arc<Life>) {
+    pub fn detach(&self, incarnation: &Arc<SimIncarnation>) {
         let displaced = {
             let mut state = self.state();
-            if !state.ends.get(&life.node).is_some_and(|(attached, _)| Arc::ptr_eq(attached, life)) {
+            if !state.endpoints.get(&incarnation.node).is_some_and(|(attached, _)| Arc::ptr_eq(attached, incarnation)) {
                 return;
             }
-            state.ends.remove(&life.node);
-            state.displaced.remove(&life.node)
+            state.endpoints.remove(&incarnation.node);
+            state.displaced.remove(&incarnation.node)
         };
-        if let Some((life, links)) = displaced.filter(|(life, _)| life.is_alive()) {
-            self.enter(&life, &links);
-        } else if !matches!(life.ending(), Ending::PowerLost) {
-            tokio::spawn(self.clone().refuse(life.node));
+        if let Some((incarnation, links)) = displaced.filter(|(incarnation, _)| incarnation.is_alive()) {
+            self.register(&incarnation, &links);
+        } else if !matches!(incarnation.ending(), StopReason::PowerLost) {
+            tokio::spawn(self.clone().refuse(incarnation.node));
         }
     }
 
     /// Simulates "connection refused" when peers reconnect to a host whose process has exited.
     async fn refuse(self, node: NodeId) {
-        sleep(REDIAL).await;
-        let ends = self.state().ends.clone();
+        sleep(RECONNECT_DELAY).await;
+        let ends = self.state().endpoints.clone();
         for (peer, (_, links)) in &ends {
-            if !ends.contains_key(&node) && self.passes(*peer, node) && self.passes(node, *peer) {
-                links.gone(node);
+            if !ends.contains_key(&node) && self.is_reachable(*peer, node) && self.is_reachable(node, *peer) {
+                links.connection_refused(node);
             }
         }
     }
 
-    pub fn set_weather(&self, weather: Weather) {
-        self.state().weather = weather;
+    pub fn set_conditions(&self, conditions: NetworkConditions) {
+        self.state().conditions = conditions;
     }
 
     /// Blocks these directions until [`Network::heal`] has been called once for each `cut`.
@@ -174,8 +174,8 @@ impl Network {
     }
 
     /// Returns the link through which an incarnation sends frames.
-    pub fn port(&self, life: &Arc<Life>) -> Arc<dyn PeerLink> {
-        Arc::new(Port { life: Arc::clone(life), network: self.clone() })
+    pub fn port(&self, incarnation: &Arc<SimIncarnation>) -> Arc<dyn PeerLink> {
+        Arc::new(Port { incarnation: Arc::clone(incarnation), network: self.clone() })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -183,76 +183,76 @@ impl Network {
     }
 
     /// Returns true if another process of the same node has replaced this one.
-    fn is_taken(&self, life: &Arc<Life>) -> bool {
-        self.state().ends.get(&life.node).is_some_and(|(attached, _)| !Arc::ptr_eq(attached, life))
+    fn is_displaced(&self, incarnation: &Arc<SimIncarnation>) -> bool {
+        self.state().endpoints.get(&incarnation.node).is_some_and(|(attached, _)| !Arc::ptr_eq(attached, incarnation))
     }
 
-    fn passes(&self, from: NodeId, to: NodeId) -> bool {
+    fn is_reachable(&self, from: NodeId, to: NodeId) -> bool {
         self.state().cuts.get(&(from, to)).is_none_or(|cuts| *cuts == 0)
     }
 
     fn dial(&self, from: NodeId, to: NodeId) {
         let network = self.clone();
         tokio::spawn(async move {
-            sleep(REDIAL).await;
-            if !(network.passes(from, to) && network.passes(to, from)) {
+            sleep(RECONNECT_DELAY).await;
+            if !(network.is_reachable(from, to) && network.is_reachable(to, from)) {
                 return;
             }
             let ends: Vec<(Links, NodeId)> = {
                 let state = network.state();
-                let (Some(one), Some(other)) = (state.ends.get(&from), state.ends.get(&to)) else { return };
+                let (Some(one), Some(other)) = (state.endpoints.get(&from), state.endpoints.get(&to)) else { return };
                 vec![(one.1.clone(), to), (other.1.clone(), from)]
             };
             for (links, peer) in ends {
-                links.opened(peer);
+                links.connection_opened(peer);
             }
         });
     }
 
     /// Returns the arrival times of a frame: none if it is dropped, two if it is duplicated.
-    fn fate(&self, from: NodeId, to: NodeId) -> Vec<Instant> {
+    fn arrival_times(&self, from: NodeId, to: NodeId) -> Vec<Instant> {
         let mut state = self.state();
-        let Weather { drop, repeat, delay_us: (least, most), reorders } = state.weather;
-        if state.draws.below(1_000) < drop {
+        let NetworkConditions { drop, repeat, delay_us: (least, most), reorders } = state.conditions;
+        if state.rng.below(1_000) < drop {
             return Vec::new();
         }
-        let copies = 1 + usize::from(state.draws.below(1_000) < repeat);
+        let copies = 1 + usize::from(state.rng.below(1_000) < repeat);
         let arrival = |_| {
-            let delay = least + state.draws.below(most.saturating_sub(least) + 1);
-            let drawn = Instant::now() + Duration::from_micros(delay);
-            let last = state.last.entry((from, to)).or_insert(drawn);
-            *last = drawn.max(*last);
-            if reorders { drawn } else { *last }
+            let delay = least + state.rng.below(most.saturating_sub(least) + 1);
+            let generated = Instant::now() + Duration::from_micros(delay);
+            let last = state.last_arrival.entry((from, to)).or_insert(generated);
+            *last = generated.max(*last);
+            if reorders { generated } else { *last }
         };
         (0..copies).map(arrival).collect()
     }
 
     fn deliver(&self, from: NodeId, to: NodeId, frame: Frame) {
-        let end = self.state().ends.get(&to).cloned();
-        if let Some((life, links)) = end.filter(|_| self.passes(from, to))
-            && life.is_alive()
+        let end = self.state().endpoints.get(&to).cloned();
+        if let Some((incarnation, links)) = end.filter(|_| self.is_reachable(from, to))
+            && incarnation.is_alive()
         {
-            links.frame(frame);
+            links.receive_frame(frame);
         }
     }
 }
 
 #[derive(Debug)]
 struct Port {
-    life: Arc<Life>,
+    incarnation: Arc<SimIncarnation>,
     network: Network,
 }
 
 impl PeerLink for Port {
     fn send(&self, to: NodeId, frame: Frame) {
-        let from = self.life.node;
-        if !self.life.is_alive() || self.network.is_taken(&self.life) {
+        let from = self.incarnation.node;
+        if !self.incarnation.is_alive() || self.network.is_displaced(&self.incarnation) {
             return;
         }
-        let frame = lies::spoiled(&frame, self.network.spoiled, &mut self.network.state().draws).unwrap_or(frame);
-        let fate = self.network.fate(from, to);
+        let frame = block_corruption::maybe_corrupt(&frame, self.network.corruption_per_mille, &mut self.network.state().rng).unwrap_or(frame);
+        let fate = self.network.arrival_times(from, to);
         self.network.observed.frame(from, to, &frame, fate.len());
-        if !self.network.passes(from, to) {
+        if !self.network.is_reachable(from, to) {
             return;
         }
         for arrival in fate {
@@ -265,8 +265,8 @@ impl PeerLink for Port {
     }
 
     fn reconnect(&self, peer: NodeId) {
-        if self.life.is_alive() {
-            self.network.dial(self.life.node, peer);
+        if self.incarnation.is_alive() {
+            self.network.dial(self.incarnation.node, peer);
         }
     }
 }

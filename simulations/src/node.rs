@@ -5,56 +5,56 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use millpond::class::Class;
-use millpond::cluster::{Build, Cluster, Versions};
+use millpond::class::ErrorClass;
+use millpond::cluster::{Build, ClusterState, VersionRange};
 use millpond::config::Config;
-use millpond::id::{Level, NodeId, StoreId};
+use millpond::id::{ClusterVersion, NodeId, DataDirId};
 use millpond::storage::disk::Disk as _;
 use millpond::storage::lossy::LossyDisk;
 use millpond::storage::wal::WalOptions;
-use millpond_actors::boot::{BootError, DataDir, Handles, start};
+use millpond_actors::boot::{BootError, DataDir, BootHandles, start};
 use millpond_actors::clock::Clock;
 use millpond_actors::env::knobs::Knobs;
-use millpond_actors::env::{End, Env, Random};
+use millpond_actors::env::{ExitReason, Env, Random};
 use millpond_actors::listeners::http::server::service::HttpService;
-use millpond_actors::node::Running;
-use millpond_actors::query::QueryGate;
-use millpond_actors::site::Site;
+use millpond_actors::node::NodeHandle;
+use millpond_actors::query::QueryAdmission;
+use millpond_actors::context::NodeContext;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
-use crate::ground::{Pace, SimClock, SimHalt, SimRandom, SimThreads};
+use crate::environment::{WorkLatency, SimClock, SimHalt, SimRandom, SimThreads};
 use crate::network::Network;
-use crate::observe::Observed;
+use crate::observe::Observer;
 
 /// Restart delay after a failed start or a self-initiated exit.
-const RESTART: Duration = Duration::from_millis(500);
+const RESTART_DELAY: Duration = Duration::from_millis(500);
 /// A node that is not ready after this time no longer counts as recovering.
-const RECOVERY: Duration = Duration::from_secs(20);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Why an incarnation stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ending {
+pub enum StopReason {
     /// The process was killed, but the host kept running.
     Killed,
     /// The host lost power.
     PowerLost,
     /// The process exited on its own.
-    Halted(End, String),
+    Halted(ExitReason, String),
     /// The root supervisor stopped.
     RootEnded(String),
 }
 
 /// One incarnation of a node. Once it has ended, its remaining tasks can no longer affect the simulation.
 #[derive(Debug)]
-pub struct Life {
+pub struct SimIncarnation {
     pub node: NodeId,
-    ending: Mutex<Option<Ending>>,
+    ending: Mutex<Option<StopReason>>,
     alive: AtomicBool,
     ended: Notify,
 }
 
-impl Life {
+impl SimIncarnation {
     fn new(node: NodeId) -> Self {
         Self { node, ending: Mutex::new(None), alive: AtomicBool::new(true), ended: Notify::new() }
     }
@@ -64,7 +64,7 @@ impl Life {
     }
 
     /// Ends the incarnation. Only the first reason is kept.
-    pub fn end(&self, ending: Ending) {
+    pub fn end(&self, ending: StopReason) {
         if self.alive.swap(false, Ordering::Relaxed) {
             *self.ending.lock().unwrap_or_else(PoisonError::into_inner) = Some(ending);
             self.ended.notify_waiters();
@@ -79,7 +79,7 @@ impl Life {
         }
     }
 
-    pub(crate) fn ending(&self) -> Ending {
+    pub(crate) fn ending(&self) -> StopReason {
         let ending = self.ending.lock().unwrap_or_else(PoisonError::into_inner);
         ending.clone().expect("an ended incarnation has a stop reason")
     }
@@ -87,19 +87,19 @@ impl Life {
 
 /// Handles to a running node.
 #[derive(Clone)]
-pub struct Up {
-    pub life: Arc<Life>,
-    pub site: Site,
+pub struct RunningNode {
+    pub incarnation: Arc<SimIncarnation>,
+    pub context: NodeContext,
     /// The HTTP routes.
-    pub entrance: HttpService,
-    pub queries: QueryGate,
+    pub http: HttpService,
+    pub queries: QueryAdmission,
 }
 
 /// The desired state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum DesiredState {
     /// The node is running or will restart.
-    Lives,
+    Running,
     /// The node will never restart.
     Lost,
     /// The node has not been started yet.
@@ -108,14 +108,14 @@ pub enum Fate {
 
 struct State {
     disk: LossyDisk,
-    up: Option<Up>,
-    fate: Fate,
+    up: Option<RunningNode>,
+    desired_state: DesiredState,
     /// The id of the data directory, once initialized.
-    store: Option<StoreId>,
+    data_dir_id: Option<DataDirId>,
     /// The newest cluster state applied by earlier incarnations.
-    known: Arc<Cluster>,
+    latest_cluster: Arc<ClusterState>,
     /// The node is being removed from the cluster, so it may exit.
-    leaves: bool,
+    removal_expected: bool,
     down: Duration,
     /// Number of disk operations after which the next recovery loses power.
     recovery_power: Option<u64>,
@@ -128,34 +128,34 @@ struct State {
     /// The node runs a build that only supports the previous cluster version.
     older: bool,
     /// The data directory has lost data, so the node must not keep running with it.
-    lacking: bool,
+    has_lost_data: bool,
     /// The next incarnation starts without a WAL.
-    log_lost: bool,
+    wal_lost: bool,
     /// The next incarnation starts with a different shard count in its configuration.
     other_shards: bool,
     /// This is a duplicate process that runs on a copy of the node's data directory.
-    twin: bool,
+    is_duplicate: bool,
 }
 
 impl State {
-    fn new(disk: LossyDisk, fate: Fate, older: bool) -> Self {
+    fn new(disk: LossyDisk, desired_state: DesiredState, older: bool) -> Self {
         Self {
             disk,
             up: None,
-            fate,
-            store: None,
-            known: Arc::default(),
-            leaves: false,
-            down: RESTART,
+            desired_state,
+            data_dir_id: None,
+            latest_cluster: Arc::default(),
+            removal_expected: false,
+            down: RESTART_DELAY,
             recovery_power: None,
             sync_fails: false,
             panics: false,
             damaged: false,
             older,
-            lacking: false,
-            log_lost: false,
+            has_lost_data: false,
+            wal_lost: false,
             other_shards: false,
-            twin: false,
+            is_duplicate: false,
         }
     }
 }
@@ -164,17 +164,17 @@ impl State {
 pub struct Node {
     pub id: NodeId,
     pub clock: Arc<SimClock>,
-    pub pace: Arc<Pace>,
+    pub latency: Arc<WorkLatency>,
     pub config: Config,
     knobs: Knobs,
     wal: WalOptions,
     workers: usize,
     random: Arc<SimRandom>,
     network: Network,
-    observed: Arc<Observed>,
+    observed: Arc<Observer>,
     state: Mutex<State>,
     /// True once fault injection has ended.
-    calm: watch::Sender<bool>,
+    heal: watch::Sender<bool>,
 }
 
 /// The arguments of [`Node::new`].
@@ -185,7 +185,7 @@ pub struct NodeParts {
     /// Size of the thread pool.
     pub workers: usize,
     pub clock: Arc<SimClock>,
-    pub pace: Arc<Pace>,
+    pub latency: Arc<WorkLatency>,
     pub random: Arc<SimRandom>,
     pub disk: LossyDisk,
     /// Whether the node starts at the beginning of the run.
@@ -196,13 +196,13 @@ pub struct NodeParts {
 
 impl Node {
     /// Creates a node without starting it.
-    pub fn new(parts: NodeParts, network: Network, observed: Arc<Observed>) -> Self {
-        let NodeParts { config, knobs, wal, workers, clock, pace, random, disk, starts, older } = parts;
-        let state = State::new(disk, if starts { Fate::Lives } else { Fate::Off }, older);
+    pub fn new(parts: NodeParts, network: Network, observed: Arc<Observer>) -> Self {
+        let NodeParts { config, knobs, wal, workers, clock, latency, random, disk, starts, older } = parts;
+        let state = State::new(disk, if starts { DesiredState::Running } else { DesiredState::Off }, older);
         Self {
             id: config.node.id,
             clock,
-            pace,
+            latency,
             config,
             knobs,
             wal,
@@ -211,7 +211,7 @@ impl Node {
             network,
             observed,
             state: Mutex::new(state),
-            calm: watch::Sender::new(false),
+            heal: watch::Sender::new(false),
         }
     }
 
@@ -220,40 +220,40 @@ impl Node {
     }
 
     /// Returns the node's handles if it is running.
-    pub fn up(&self) -> Option<Up> {
-        self.state().up.clone().filter(|up| up.life.is_alive())
+    pub fn up(&self) -> Option<RunningNode> {
+        self.state().up.clone().filter(|up| up.incarnation.is_alive())
     }
 
-    pub fn fate(&self) -> Fate {
-        self.state().fate
+    pub fn desired_state(&self) -> DesiredState {
+        self.state().desired_state
     }
 
     /// Returns the id of the data directory, or `None` if it is uninitialized or has lost data.
-    pub fn store(&self) -> Option<StoreId> {
+    pub fn data_dir_id(&self) -> Option<DataDirId> {
         let state = self.state();
-        state.store.filter(|_| !state.lacking)
+        state.data_dir_id.filter(|_| !state.has_lost_data)
     }
 
     /// Returns true if the data directory has lost data, so the node must not keep running with it.
-    pub fn is_lacking(&self) -> bool {
-        self.state().lacking
+    pub fn has_lost_data(&self) -> bool {
+        self.state().has_lost_data
     }
 
     /// Returns the newest cluster state that any incarnation has applied.
-    pub fn known(&self) -> Arc<Cluster> {
+    pub fn latest_cluster(&self) -> Arc<ClusterState> {
         let state = self.state();
-        let now = state.up.as_ref().map(|up| Arc::clone(&up.site.board.cluster().borrow()));
+        let now = state.up.as_ref().map(|up| Arc::clone(&up.context.state.cluster().borrow()));
         now.into_iter()
-            .chain([Arc::clone(&state.known)])
+            .chain([Arc::clone(&state.latest_cluster)])
             .max_by_key(|known| known.applied())
             .expect("the iterator is not empty")
     }
 
     /// Starts a spare node. Returns false if it was already started.
     pub fn switch_on(self: &Arc<Self>) -> bool {
-        let off = self.fate() == Fate::Off;
+        let off = self.desired_state() == DesiredState::Off;
         if off {
-            self.state().fate = Fate::Lives;
+            self.state().desired_state = DesiredState::Running;
             tokio::spawn(Arc::clone(self).run());
         }
         off
@@ -261,7 +261,7 @@ impl Node {
 
     /// Allows the node to exit, because an operator is removing it from the cluster.
     pub fn expect_removal(&self) {
-        self.state().leaves = true;
+        self.state().removal_expected = true;
     }
 
     pub fn disk(&self) -> LossyDisk {
@@ -269,21 +269,21 @@ impl Node {
     }
 
     /// Stops the current incarnation. The node restarts after `down`.
-    pub fn end(&self, ending: Ending, down: Duration) {
+    pub fn end(&self, ending: StopReason, down: Duration) {
         let up = {
             let mut state = self.state();
             state.down = down;
             state.up.clone()
         };
         if let Some(up) = up {
-            up.life.end(ending);
+            up.incarnation.end(ending);
         }
     }
 
     /// Restarts the node with the current build (`newer`) or the previous one.
-    pub fn exchange(&self, newer: bool) {
-        self.check_level(&self.known());
-        self.end(Ending::Killed, RESTART);
+    pub fn switch_build(&self, newer: bool) {
+        self.check_cluster_version(&self.latest_cluster());
+        self.end(StopReason::Killed, RESTART_DELAY);
         self.state().older = !newer;
     }
 
@@ -297,7 +297,7 @@ impl Node {
     /// Crashes the node now, and again after the given number of disk operations during recovery.
     pub fn crash_in_recovery(&self, operations: u64, down: Duration) {
         self.state().recovery_power = Some(operations);
-        self.end(Ending::PowerLost, down);
+        self.end(StopReason::PowerLost, down);
     }
 
     /// Makes the first sync after the given number of disk operations fail.
@@ -308,14 +308,14 @@ impl Node {
     }
 
     /// Allows the node to exit, because a panic is being injected into a critical actor.
-    pub fn expect_end(&self) {
+    pub fn expect_exit(&self) {
         self.state().panics = true;
     }
 
     /// Records that a bit on the disk is being flipped.
     pub fn expect_damage(&self) {
         self.state().damaged = true;
-        self.observed.damaged(self.id);
+        self.observed.node_corrupted(self.id);
     }
 
     /// Returns true if a bit on the disk was flipped.
@@ -324,60 +324,60 @@ impl Node {
     }
 
     /// Stops the node at the end of the run.
-    pub fn leave(&self) {
-        self.state().fate = Fate::Lost;
-        self.end(Ending::Killed, RESTART);
+    pub fn shut_down(&self) {
+        self.state().desired_state = DesiredState::Lost;
+        self.end(StopReason::Killed, RESTART_DELAY);
     }
 
     /// Stops the node permanently, as a fault.
     pub fn lose(&self) {
-        self.state().fate = Fate::Lost;
+        self.state().desired_state = DesiredState::Lost;
         self.observed.saw("node lost for good");
-        self.end(Ending::PowerLost, RESTART);
+        self.end(StopReason::PowerLost, RESTART_DELAY);
     }
 
     /// Restarts the node with an empty disk.
     pub fn wipe(&self) {
-        self.emptied(Some(LossyDisk::new(self.random.draw())), "node wiped");
-        self.end(Ending::PowerLost, RESTART);
+        self.reset_data(Some(LossyDisk::new(self.random.next_u64())), "node wiped");
+        self.end(StopReason::PowerLost, RESTART_DELAY);
     }
 
     /// Returns a copy of the disk as a crash would leave it now.
     pub fn image(&self) -> LossyDisk {
-        self.disk().image(self.random.draw(), "")
+        self.disk().crash_image(self.random.next_u64(), "")
     }
 
     /// Restarts the node from a stale copy of its disk, which it must quarantine.
-    pub fn put_back(&self, copy: LossyDisk) {
+    pub fn restore_stale_copy(&self, copy: LossyDisk) {
         {
             let mut state = self.state();
-            (state.disk, state.lacking, state.damaged) = (copy, true, false);
+            (state.disk, state.has_lost_data, state.damaged) = (copy, true, false);
         }
-        self.end(Ending::PowerLost, RESTART);
+        self.end(StopReason::PowerLost, RESTART_DELAY);
     }
 
     /// Restarts the node without its WAL. It must refuse to start.
-    pub fn lose_log(&self) {
+    pub fn lose_wal(&self) {
         {
             let mut state = self.state();
-            (state.log_lost, state.lacking) = (true, true);
+            (state.wal_lost, state.has_lost_data) = (true, true);
         }
-        self.end(Ending::Killed, RESTART);
+        self.end(StopReason::Killed, RESTART_DELAY);
     }
 
     /// Restarts the node with a different shard count. It must refuse to start.
     pub fn start_with_other_shards(&self) {
         self.state().other_shards = true;
-        self.end(Ending::Killed, RESTART);
+        self.end(StopReason::Killed, RESTART_DELAY);
     }
 
     /// Creates a duplicate process on a copy of the disk. The duplicate must exit.
-    pub fn twin(&self, copy: LossyDisk) -> Arc<Self> {
-        let state = State { twin: true, lacking: true, ..State::new(copy, Fate::Lives, self.is_older()) };
+    pub fn duplicate(&self, copy: LossyDisk) -> Arc<Self> {
+        let state = State { is_duplicate: true, has_lost_data: true, ..State::new(copy, DesiredState::Running, self.is_older()) };
         Arc::new(Self {
             id: self.id,
             clock: Arc::clone(&self.clock),
-            pace: Arc::clone(&self.pace),
+            latency: Arc::clone(&self.latency),
             config: self.config.clone(),
             knobs: self.knobs,
             wal: self.wal,
@@ -386,24 +386,24 @@ impl Node {
             network: self.network.clone(),
             observed: Arc::clone(&self.observed),
             state: Mutex::new(state),
-            calm: watch::Sender::new(true),
+            heal: watch::Sender::new(true),
         })
     }
 
     /// Records that the node has lost all its data and starts again as a non-member.
-    fn emptied(&self, disk: Option<LossyDisk>, saw: &'static str) {
+    fn reset_data(&self, disk: Option<LossyDisk>, saw: &'static str) {
         {
             let mut state = self.state();
-            (state.store, state.lacking, state.damaged) = (None, false, false);
+            (state.data_dir_id, state.has_lost_data, state.damaged) = (None, false, false);
             state.disk = disk.unwrap_or_else(|| state.disk.clone());
         }
         self.observed.saw(saw);
-        self.observed.outside(self.id);
+        self.observed.mark_non_member(self.id);
     }
 
     /// Ends fault injection: heals the disk and cuts any downtime short.
-    pub fn calm(&self) {
-        self.calm.send_replace(true);
+    pub fn heal(&self) {
+        self.heal.send_replace(true);
         let mut state = self.state();
         state.recovery_power = None;
         state.disk.heal();
@@ -412,80 +412,80 @@ impl Node {
     /// Runs and restarts the node until it is stopped permanently.
     pub async fn run(self: Arc<Self>) {
         loop {
-            if self.fate() == Fate::Lost {
+            if self.desired_state() == DesiredState::Lost {
                 return;
             }
             match self.start().await {
                 Ok((up, mut running)) => {
                     self.observed.trace.line(format_args!("n{} is up", self.id));
-                    self.network.attach(&up.life, &up.site.links);
+                    self.network.attach(&up.incarnation, &up.context.links);
                     self.state().up = Some(up.clone());
                     tokio::select! {
                         biased;
-                        () = up.life.ended() => {}
-                        outcome = running.outcome() => up.life.end(Ending::RootEnded(format!("{outcome:?}"))),
+                        () = up.incarnation.ended() => {}
+                        outcome = running.outcome() => up.incarnation.end(StopReason::RootEnded(format!("{outcome:?}"))),
                     }
                     running.kill();
-                    self.network.detach(&up.life);
-                    self.ended(&up.life.ending());
+                    self.network.detach(&up.incarnation);
+                    self.handle_stop(&up.incarnation.ending());
                 }
-                Err(why) => self.not_started(why),
+                Err(why) => self.handle_start_failure(why),
             }
             let down = self.state().down;
-            let mut calm = self.calm.subscribe();
-            let calm = async { calm.wait_for(|calm| *calm).await.is_ok() };
+            let mut healed = self.heal.subscribe();
+            let healed = async { healed.wait_for(|healed| *healed).await.is_ok() };
             tokio::select! {
                 biased;
-                _ = calm => sleep(RESTART).await,
+                _ = healed => sleep(RESTART_DELAY).await,
                 () = sleep(down) => {}
             }
         }
     }
 
     /// Applies the effect of a stop to the disk, and reports a violation if the stop was unexpected.
-    fn ended(&self, ending: &Ending) {
+    fn handle_stop(&self, ending: &StopReason) {
         self.observed.trace.line(format_args!("n{} is down: {ending:?}", self.id));
-        self.observed.ended(self.id);
-        let known = self.known();
-        self.check_level(&known);
+        self.observed.node_stopped(self.id);
+        let known = self.latest_cluster();
+        self.check_cluster_version(&known);
         let mut state = self.state();
-        state.known = known;
+        state.latest_cluster = known;
         state.up = None;
         let sync_failed = std::mem::take(&mut state.sync_fails);
         match ending {
-            Ending::Killed => state.disk.kill(),
-            Ending::PowerLost => {
+            StopReason::Killed => state.disk.kill(),
+            StopReason::PowerLost => {
                 if state.disk.is_powered_off() {
                     self.observed.saw("crash while writing");
                 }
                 state.disk.crash();
             }
-            Ending::Halted(end, why) => {
+            StopReason::Halted(end, why) => {
                 state.disk.kill();
                 let expected = match end {
-                    End::Log => sync_failed || state.panics,
-                    End::Supervision => state.panics,
-                    End::Store => state.leaves || state.twin,
-                    End::Aside => state.lacking,
+                    ExitReason::Wal => sync_failed || state.panics,
+                    ExitReason::Supervision => state.panics,
+                    ExitReason::BadDataDir => state.removal_expected || state.is_duplicate,
+                    ExitReason::StaleDataDir => state.has_lost_data,
                 };
-                if *end == End::Log && expected && !state.panics {
+                if *end == ExitReason::Wal && expected && !state.panics {
                     self.observed.saw("sync failed");
                 }
-                if state.twin && expected {
-                    state.fate = Fate::Lost;
+                if state.is_duplicate && expected {
+                    state.desired_state = DesiredState::Lost;
                     self.observed.saw("clone turned away");
-                } else if *end == End::Store && expected {
-                    state.fate = Fate::Lost;
+                } else if *end == ExitReason::BadDataDir && expected {
+                    state.desired_state = DesiredState::Lost;
                     self.observed.saw("removed node ended itself");
-                } else if *end == End::Aside && expected {
+                } else if *end == ExitReason::StaleDataDir && expected {
                     drop(state);
-                    self.emptied(None, "older folder set aside");
+                    self.reset_data(None, "older folder set aside");
                 } else if !expected {
                     drop(state);
                     self.observed.violation(format_args!("node {} halted unexpectedly, {end:?}: {why}", self.id));
                 }
             }
-            Ending::RootEnded(why) => {
+            StopReason::RootEnded(why) => {
                 state.disk.kill();
                 // Actors write the registry, so their supervisors give up after a disk failure.
                 if !state.panics && !sync_failed {
@@ -500,11 +500,11 @@ impl Node {
     }
 
     /// Checks that a node never applies a cluster version that its build does not support.
-    fn check_level(&self, known: &Cluster) {
-        if self.is_older() && known.level() > Level::FIRST {
-            let (id, level) = (self.id, known.level());
+    fn check_cluster_version(&self, known: &ClusterState) {
+        if self.is_older() && known.version() > ClusterVersion::FIRST {
+            let (id, cluster_version) = (self.id, known.version());
             self.observed
-                .violation(format_args!("level: node {id} runs an older build but applied cluster version {level}"));
+                .violation(format_args!("level: node {id} runs an older build but applied cluster version {cluster_version}"));
         }
     }
 
@@ -515,79 +515,79 @@ impl Node {
 
     /// Returns the build information that the node advertises.
     fn build(&self) -> Build {
-        let known = |level: Level| Versions { oldest: Level::FIRST.0, newest: level.0 };
-        let protocol = known(if self.is_older() { Level::FIRST } else { Level::NEWEST });
+        let known = |cluster_version: ClusterVersion| VersionRange { oldest: ClusterVersion::FIRST.0, newest: cluster_version.0 };
+        let protocol = known(if self.is_older() { ClusterVersion::FIRST } else { ClusterVersion::NEWEST });
         Build { protocol, ..Build::default() }
     }
 
-    fn not_started(&self, why: BootError) {
+    fn handle_start_failure(&self, why: BootError) {
         self.observed.trace.line(format_args!("n{} failed to start: {why}", self.id));
         let disk = self.disk();
         if disk.is_powered_off() {
             self.observed.saw("crash in recovery");
             disk.crash();
-        } else if matches!(why, BootError::LogGone { .. }) && self.is_lacking() {
-            self.emptied(Some(LossyDisk::new(self.random.draw())), "lost log refused");
-        } else if matches!(why, BootError::Shards { .. }) && std::mem::take(&mut self.state().other_shards) {
+        } else if matches!(why, BootError::WalMissing { .. }) && self.has_lost_data() {
+            self.reset_data(Some(LossyDisk::new(self.random.next_u64())), "lost log refused");
+        } else if matches!(why, BootError::ShardCount { .. }) && std::mem::take(&mut self.state().other_shards) {
             disk.kill();
             self.observed.saw("other shards refused");
         } else {
             disk.kill();
-            if why.class() != Class::Retry && !std::mem::take(&mut self.state().sync_fails) {
+            if why.class() != ErrorClass::Retry && !std::mem::take(&mut self.state().sync_fails) {
                 self.observed.violation(format_args!("node {} failed to start: {why}", self.id));
             }
         }
     }
 
-    async fn start(&self) -> Result<(Up, Running), BootError> {
+    async fn start(&self) -> Result<(RunningNode, NodeHandle), BootError> {
         let disk = self.disk();
         if let Some(operations) = self.state().recovery_power.take() {
             disk.power_off_after(operations);
         }
-        let draws = [self.random.draw(), self.random.draw(), self.random.draw()];
+        let rng = [self.random.next_u64(), self.random.next_u64(), self.random.next_u64()];
         let (shared, now) = (Arc::new(disk.clone()), self.clock.now());
-        let log_lost = std::mem::take(&mut self.state().log_lost);
-        if log_lost {
+        let wal_lost = std::mem::take(&mut self.state().wal_lost);
+        if wal_lost {
             disk.lose("wal/");
         }
         let is_full = disk.free_bytes().is_ok_and(|free| free < self.wal.reserve_bytes);
-        let store = DataDir::open(&(shared.clone() as _), self.id, self.wal, now, draws)?;
+        let data_dir = DataDir::open(&(shared.clone() as _), self.id, self.wal, now, rng)?;
         if is_full {
             self.observed.saw("start on a full disk");
         }
-        if log_lost && store.identity.identity.belongs.is_none() {
+        if wal_lost && data_dir.identity.identity.belongs.is_none() {
             // The node had not joined a cluster yet, so it has lost nothing.
-            self.state().lacking = false;
+            self.state().has_lost_data = false;
         }
         let mut config = self.config.clone();
         // A node that has not stored the shard count yet learns it from its peers.
-        if self.state().other_shards && store.shards.is_some() {
+        if self.state().other_shards && data_dir.shards.is_some() {
             config.cluster.shards += 1;
         }
-        store.check_shards(config.cluster.shards)?;
-        self.state().store = Some(store.identity.identity.store);
-        if !self.state().twin {
-            self.observed.starts(self.id, store.identity.identity.store, disk.clone());
+        data_dir.check_shards(config.cluster.shards)?;
+        self.state().data_dir_id = Some(data_dir.identity.identity.store);
+        if !self.state().is_duplicate {
+            self.observed.node_started(self.id, data_dir.identity.identity.store, disk.clone());
         }
-        if let Some((file, offset)) = &store.report.cut {
+        if let Some((file, offset)) = &data_dir.report.torn_tail {
             self.observed.saw("torn tail cut");
             self.observed.trace.line(format_args!("n{} truncated WAL file {file} at {offset}", self.id));
         }
-        let boot = store.identity.boot;
-        let life = Arc::new(Life::new(self.id));
+        let boot = data_dir.identity.boot;
+        let incarnation = Arc::new(SimIncarnation::new(self.id));
         let handles =
-            Handles { build: self.build(), ..Handles::new(&config, boot, Arc::clone(&self.clock) as Arc<dyn Clock>) };
-        let halt = Arc::new(SimHalt { life: life.clone(), disk: disk.clone(), observed: Arc::clone(&self.observed) });
+            BootHandles { build: self.build(), ..BootHandles::new(&config, boot, Arc::clone(&self.clock) as Arc<dyn Clock>) };
+        let halt = Arc::new(SimHalt { incarnation: incarnation.clone(), disk: disk.clone(), observed: Arc::clone(&self.observed) });
         let env = Env {
             node: self.id,
             boot,
             clock: Arc::clone(&self.clock) as Arc<dyn Clock>,
             random: Arc::clone(&self.random) as Arc<dyn Random>,
             disk: shared,
-            peers: self.network.port(&life),
+            peers: self.network.port(&incarnation),
             blocking: Arc::new(SimThreads {
-                life: Arc::clone(&life),
-                pace: Arc::clone(&self.pace),
+                incarnation: Arc::clone(&incarnation),
+                latency: Arc::clone(&self.latency),
                 disk,
                 workers: self.workers,
                 halt: Arc::clone(&halt),
@@ -595,12 +595,12 @@ impl Node {
             halt,
             knobs: self.knobs,
         };
-        let running = start(config, env, handles, store, None, None).await;
+        let running = start(config, env, handles, data_dir, None, None).await;
         let running = running.map_err(|error| BootError::Actors(error.to_string()))?;
-        let up = Up {
-            life,
-            site: running.site().clone(),
-            entrance: running.http().clone(),
+        let up = RunningNode {
+            incarnation,
+            context: running.context().clone(),
+            http: running.http().clone(),
             queries: running.queries().clone(),
         };
         self.watch_recovery(up.clone());
@@ -608,14 +608,14 @@ impl Node {
     }
 
     /// Counts the node as recovering until it is ready.
-    fn watch_recovery(&self, up: Up) {
+    fn watch_recovery(&self, up: RunningNode) {
         let observed = Arc::clone(&self.observed);
         observed.recovering(true);
         tokio::spawn(async move {
             // A non-member never becomes ready.
-            let outside = Instant::now() + RECOVERY;
-            while up.life.is_alive() && up.site.board.ready().is_err() && Instant::now() < outside {
-                sleep(RESTART / 10).await;
+            let outside = Instant::now() + RECOVERY_TIMEOUT;
+            while up.incarnation.is_alive() && up.context.state.ready().is_err() && Instant::now() < outside {
+                sleep(RESTART_DELAY / 10).await;
             }
             observed.recovering(false);
         });

@@ -6,21 +6,21 @@ use std::fmt::{self, Write as _};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use millpond::id::{NodeId, StoreId};
+use millpond::id::{NodeId, DataDirId};
 use millpond::storage::lossy::LossyDisk;
 use millpond_actors::env::Frame;
 use tracing::field::{Field, Visit};
 use tracing::span;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::copies;
-use crate::groups::{Configuration, Groups};
+use crate::disk_checks;
+use crate::groups::{Configuration, GroupChecker};
 use crate::trace::Trace;
 
 /// Maximum number of violations reported per run.
 const VIOLATIONS_MAX: usize = 20;
 /// Names of the coverage counters: rare events that a sweep should reach at least once.
-pub const RARE: &[&str] = &[
+pub const COVERAGE_COUNTERS: &[&str] = &[
     "acknowledged batch sent again",
     "acknowledgement withheld",
     "actor down",
@@ -103,7 +103,7 @@ struct State {
     recovering: u32,
     /// Whether panics in redb are expected, because a disk was corrupted.
     damage_allowed: bool,
-    groups: Groups,
+    groups: GroupChecker,
     disks: BTreeMap<u64, LossyDisk>,
     damaged: BTreeSet<u64>,
     /// Nodes that are not initial members of the cluster.
@@ -111,14 +111,14 @@ struct State {
 }
 
 /// Collects the trace, violations and coverage counters of one run.
-pub struct Observed {
+pub struct Observer {
     pub trace: Trace,
     state: Mutex<State>,
 }
 
-impl Observed {
+impl Observer {
     pub fn new(trace: Trace) -> Self {
-        let seen = RARE.iter().map(|rare| (*rare, 0)).collect();
+        let seen = COVERAGE_COUNTERS.iter().map(|counter| (*counter, 0)).collect();
         Self { trace, state: Mutex::new(State { seen, ..State::default() }) }
     }
 
@@ -136,13 +136,13 @@ impl Observed {
     }
 
     /// Returns true if there are no violations so far.
-    pub fn holds(&self) -> bool {
+    pub fn has_no_violations(&self) -> bool {
         self.state().violations.is_empty()
     }
 
     /// Increments a coverage counter.
-    pub fn saw(&self, rare: &'static str) {
-        *self.state().seen.get_mut(rare).expect("every coverage counter is listed in the table of counters") += 1;
+    pub fn saw(&self, counter: &'static str) {
+        *self.state().seen.get_mut(counter).expect("every coverage counter is listed in the table of counters") += 1;
     }
 
     /// Tolerates panics in redb, which can panic on a corrupted file. Millpond catches those panics.
@@ -150,37 +150,37 @@ impl Observed {
         self.state().damage_allowed = true;
     }
 
-    /// Marks a node as a non-member. It must not participate in any group until [`Observed::taken_in`].
-    pub fn outside(&self, node: NodeId) {
+    /// Marks a node as a non-member. It must not participate in any group until [`Observer::node_admitted`].
+    pub fn mark_non_member(&self, node: NodeId) {
         let now = self.trace.elapsed();
-        self.state().groups.outside(node.0, now);
+        self.state().groups.non_member(node.0, now);
     }
 
     /// Marks a node as a spare, which starts as a non-member.
-    pub fn spare(&self, node: NodeId) {
-        self.outside(node);
+    pub fn mark_spare(&self, node: NodeId) {
+        self.mark_non_member(node);
         self.state().spares.insert(node.0);
     }
 
     /// Records that an operator asked to admit a node with its current data directory.
-    pub fn taken_in(&self, node: NodeId) {
-        self.state().groups.taken_in(node.0);
+    pub fn node_admitted(&self, node: NodeId) {
+        self.state().groups.node_admitted(node.0);
     }
 
     /// Records the data directory and disk that a node started with.
-    pub fn starts(&self, node: NodeId, store: StoreId, disk: LossyDisk) {
+    pub fn node_started(&self, node: NodeId, data_dir: DataDirId, disk: LossyDisk) {
         let mut state = self.state();
-        state.groups.starts(node.0, store.0);
+        state.groups.node_started(node.0, data_dir.0);
         state.disks.insert(node.0, disk);
     }
 
     /// Records a bit flip on a node's disk. The node's files are no longer verified.
-    pub fn damaged(&self, node: NodeId) {
+    pub fn node_corrupted(&self, node: NodeId) {
         self.state().damaged.insert(node.0);
     }
 
     /// Records that an incarnation stopped.
-    pub fn ended(&self, node: NodeId) {
+    pub fn node_stopped(&self, node: NodeId) {
         if self.state().groups.any_joint() {
             self.trace.line(format_args!("n{node} stopped during a membership change"));
             self.saw("joint change under crash");
@@ -190,7 +190,7 @@ impl Observed {
     /// Records a fault that starts now.
     pub fn fault(&self, lasts: Duration) {
         let now = self.trace.elapsed();
-        self.state().groups.fault(now, now + lasts);
+        self.state().groups.record_fault(now, now + lasts);
     }
 
     /// Records the start or end of a node's recovery.
@@ -210,27 +210,27 @@ impl Observed {
     }
 
     /// Records a panic, which is a violation unless it was injected or expected.
-    pub fn panicked(&self, what: &str, place: &str) {
+    pub fn panicked(&self, what: &str, location: &str) {
         let on_purpose = what.contains("crashed on purpose");
-        let caught = self.state().damage_allowed && place.contains("redb");
+        let caught = self.state().damage_allowed && location.contains("redb");
         self.trace.line(format_args!("panic: {what}"));
         if !on_purpose && !caught {
-            self.violation(format_args!("unexpected panic in an actor: {what} at {place}"));
+            self.violation(format_args!("unexpected panic in an actor: {what} at {location}"));
         }
     }
 
     /// Returns the violations and the coverage counters.
     pub fn outcome(&self) -> (Vec<String>, BTreeMap<String, u64>) {
         let state = self.state();
-        let seen = state.seen.iter().map(|(rare, times)| ((*rare).to_owned(), *times)).collect();
+        let seen = state.seen.iter().map(|(counter, times)| ((*counter).to_owned(), *times)).collect();
         (state.violations.clone(), seen)
     }
 
     /// Matches on the event's `name:`, so that log messages can be reworded freely.
-    fn event(&self, name: &str, fields: &Fields) {
+    fn event(&self, name: &str, fields: &EventFields) {
         match name {
-            "entry_applied" => self.applied(fields),
-            "role_changed" => self.role(fields),
+            "entry_applied" => self.entry_applied(fields),
+            "role_changed" => self.role_changed(fields),
             "actor_down" => self.saw("actor down"),
             "actor_restarted" => self.saw("actor restarted"),
             "cluster_formed" => self.saw("cluster formed"),
@@ -243,15 +243,15 @@ impl Observed {
             "compaction_mismatch" => {
                 self.violation(format_args!("merge: {}{}", fields.message, fields.others));
             }
-            "membership_changed" => self.members(fields),
-            "replica_started" => self.begins(fields),
-            "snapshot_installed" => self.installed(fields),
+            "membership_changed" => self.configuration_changed(fields),
+            "replica_started" => self.replica_started(fields),
+            "snapshot_installed" => self.snapshot_installed(fields),
             "replica_removed" => {
                 let (shard, id) = (fields.text("shard").unwrap_or_default(), fields.number("replica").unwrap_or(0));
-                let wrong = self.state().groups.left(&shard, id);
-                self.judged(wrong);
+                let wrong = self.state().groups.check_removed_replica(&shard, id);
+                self.report_if_any(wrong);
             }
-            "move_started" => self.began(fields),
+            "move_started" => self.move_started(fields),
             "move_completed" => self.move_ended(fields),
             "move_cancelled" => self.move_cancelled(fields),
             "node_state_changed" => self.node_changed(fields),
@@ -268,11 +268,11 @@ impl Observed {
     }
 
     /// Checks that every node applies the same entry at the same index.
-    fn applied(&self, fields: &Fields) {
+    fn entry_applied(&self, fields: &EventFields) {
         let (Some(shard), Some(index)) = (fields.text("shard"), fields.number("index")) else { return };
         let (term, sum) = (fields.number("term").unwrap_or(0), fields.number("sum").unwrap_or(0));
         let node = fields.text("node").unwrap_or_default();
-        self.takes_part(fields, &shard);
+        self.check_participation(fields, &shard);
         let first = {
             let mut state = self.state();
             let entry = state.applied.entry((shard.clone(), index)).or_insert((term, sum, node.clone()));
@@ -288,13 +288,13 @@ impl Observed {
     }
 
     /// Checks that each term has at most one leader.
-    fn role(&self, fields: &Fields) {
+    fn role_changed(&self, fields: &EventFields) {
         if fields.text("role").as_deref() != Some("Leader") {
             return;
         }
         let (Some(shard), Some(term)) = (fields.text("shard"), fields.number("term")) else { return };
         let node = fields.text("node").unwrap_or_default();
-        self.takes_part(fields, &shard);
+        self.check_participation(fields, &shard);
         self.saw("election");
         if self.state().recovering > 0 {
             self.saw("election during recovery");
@@ -307,98 +307,98 @@ impl Observed {
 }
 
 /// Membership and move events.
-impl Observed {
-    fn judged(&self, wrong: Option<String>) {
+impl Observer {
+    fn report_if_any(&self, wrong: Option<String>) {
         if let Some(wrong) = wrong {
             self.violation(wrong);
         }
     }
 
     /// Checks that a node that participates in a group is a cluster member.
-    fn takes_part(&self, fields: &Fields, shard: &str) {
+    fn check_participation(&self, fields: &EventFields, shard: &str) {
         let Some(node) = fields.number("node") else { return };
         let now = self.trace.elapsed();
-        let wrong = self.state().groups.takes_part(node, shard, now);
-        self.judged(wrong);
+        let wrong = self.state().groups.check_participation(node, shard, now);
+        self.report_if_any(wrong);
         let is_spare = self.state().spares.contains(&node);
         if is_spare && self.state().groups.joined(node) {
             self.saw("node joined");
         }
     }
 
-    fn members(&self, fields: &Fields) {
+    fn configuration_changed(&self, fields: &EventFields) {
         let (Some(shard), Some(index)) = (fields.text("shard"), fields.number("index")) else { return };
         let node = fields.text("node").unwrap_or_default();
-        let (wrong, promoted) = self.state().groups.members(&shard, index, fields.configuration(), &node);
-        self.judged(wrong);
+        let (wrong, promoted) = self.state().groups.configuration_changed(&shard, index, fields.configuration(), &node);
+        self.report_if_any(wrong);
         if promoted {
             self.saw("learner promoted");
         }
     }
 
-    fn begins(&self, fields: &Fields) {
+    fn replica_started(&self, fields: &EventFields) {
         let (Some(shard), Some(id)) = (fields.text("shard"), fields.number("replica")) else { return };
         let (Some(node), Some(index)) = (fields.number("node"), fields.number("index")) else { return };
-        self.takes_part(fields, &shard);
+        self.check_participation(fields, &shard);
         let (home, members) = {
             let mut state = self.state();
-            let members = state.groups.begins(&shard, index, &fields.configuration(), &node.to_string());
-            (state.groups.replica(node, &shard, id), members)
+            let members = state.groups.check_initial_configuration(&shard, index, &fields.configuration(), &node.to_string());
+            (state.groups.replica_started(node, &shard, id), members)
         };
-        self.judged(home);
-        self.judged(members);
+        self.report_if_any(home);
+        self.report_if_any(members);
     }
 
     /// Verifies the files of an installed snapshot.
-    fn installed(&self, fields: &Fields) {
+    fn snapshot_installed(&self, fields: &EventFields) {
         self.saw("snapshot installed");
         let (Some(shard), Some(node)) = (fields.text("shard"), fields.number("node")) else { return };
         let disk = {
             let state = self.state();
             state.disks.get(&node).filter(|_| !state.damaged.contains(&node)).cloned()
         };
-        let wrong = disk.and_then(|disk| copies::unlike_its_snapshot(&disk, &shard));
-        self.judged(wrong.map(|why| format!("copy: node {node} installed a snapshot with an invalid file: {why}")));
+        let wrong = disk.and_then(|disk| disk_checks::verify_snapshot_files(&disk, &shard));
+        self.report_if_any(wrong.map(|why| format!("copy: node {node} installed a snapshot with an invalid file: {why}")));
     }
 
-    fn began(&self, fields: &Fields) {
+    fn move_started(&self, fields: &EventFields) {
         let (Some(id), Some(why)) = (fields.number("id"), fields.text("why")) else { return };
         let now = self.trace.elapsed();
-        self.state().groups.began(id, &why, now);
+        self.state().groups.move_started(id, &why, now);
     }
 
-    fn move_ended(&self, fields: &Fields) {
+    fn move_ended(&self, fields: &EventFields) {
         let (Some(id), Some(shard)) = (fields.number("id"), fields.text("shard")) else { return };
         let now = self.trace.elapsed();
-        let (rare, wrong) = self.state().groups.ended(id, &shard, now);
-        rare.into_iter().for_each(|rare| self.saw(rare));
-        self.judged(wrong);
+        let (counter, wrong) = self.state().groups.move_completed(id, &shard, now);
+        counter.into_iter().for_each(|counter| self.saw(counter));
+        self.report_if_any(wrong);
     }
 
-    fn move_cancelled(&self, fields: &Fields) {
-        if fields.number("id").is_some_and(|id| self.state().groups.cancelled(id)) {
+    fn move_cancelled(&self, fields: &EventFields) {
+        if fields.number("id").is_some_and(|id| self.state().groups.move_cancelled(id)) {
             self.saw("move cancelled");
         }
     }
 
-    fn node_changed(&self, fields: &Fields) {
+    fn node_changed(&self, fields: &EventFields) {
         let (Some(node), Some(state)) = (fields.number("node"), fields.text("state")) else { return };
-        let rare = self.state().groups.node(node, &state);
-        if let Some(rare) = rare {
-            self.saw(rare);
+        let counter = self.state().groups.node_state_changed(node, &state);
+        if let Some(counter) = counter {
+            self.saw(counter);
         }
     }
 }
 
 /// The fields of a `tracing` event.
 #[derive(Default)]
-struct Fields {
+struct EventFields {
     message: String,
     values: BTreeMap<&'static str, String>,
     others: String,
 }
 
-impl Fields {
+impl EventFields {
     fn text(&self, name: &str) -> Option<String> {
         self.values.get(name).cloned()
     }
@@ -423,7 +423,7 @@ impl Fields {
     }
 }
 
-impl Visit for Fields {
+impl Visit for EventFields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         if field.name() == "message" {
             let _ = write!(self.message, "{value:?}");
@@ -435,10 +435,10 @@ impl Visit for Fields {
     }
 }
 
-/// A `tracing` subscriber that forwards Millpond's events to [`Observed`].
-pub struct Listener(pub Arc<Observed>);
+/// A `tracing` subscriber that forwards Millpond's events to [`Observer`].
+pub struct EventSubscriber(pub Arc<Observer>);
 
-impl tracing::Subscriber for Listener {
+impl tracing::Subscriber for EventSubscriber {
     fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
         metadata.is_event() && metadata.target().starts_with("millpond")
     }
@@ -452,7 +452,7 @@ impl tracing::Subscriber for Listener {
     fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
 
     fn event(&self, event: &tracing::Event<'_>) {
-        let mut fields = Fields::default();
+        let mut fields = EventFields::default();
         event.record(&mut fields);
         self.0.event(event.metadata().name(), &fields);
     }

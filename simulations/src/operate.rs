@@ -8,37 +8,37 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use millpond::access::TenantLimits;
-use millpond::class::Class;
-use millpond::cluster::{Cluster, Command};
+use millpond::class::ErrorClass;
+use millpond::cluster::{ClusterState, ClusterCommand};
 use millpond::consensus::Role;
-use millpond::id::{Level, NodeId, ShardId};
+use millpond::id::{ClusterVersion, NodeId, ShardId};
 use millpond::placement::{MemberState, MoveReason};
 use millpond_actors::messages::ReplicaMessage;
-use millpond_actors::messages::append::Governed;
-use millpond_actors::metadata::govern::govern;
+use millpond_actors::messages::append::MetadataOutcome;
+use millpond_actors::metadata::propose::propose_command;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::access::Told;
+use crate::access::AccessModel;
 use crate::case::{Case, Operation};
 use crate::membership::{latest, state};
-use crate::node::{Node, Up};
-use crate::observe::Observed;
-use crate::workload::CROWDED;
+use crate::node::{Node, RunningNode};
+use crate::observe::Observer;
+use crate::workload::STREAM_LIMITED_TENANT;
 
 /// How long an operation is retried.
-const PATIENCE: Duration = Duration::from_secs(20);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay between two attempts.
-const AGAIN: Duration = Duration::from_millis(300);
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// Performs the operations of a case.
 pub struct Operators {
     /// All nodes, with the spares last.
     pub nodes: Vec<Arc<Node>>,
-    pub observed: Arc<Observed>,
+    pub observed: Arc<Observer>,
     /// Whether an operator has asked to raise the cluster version.
-    pub finishes: AtomicBool,
-    pub told: Arc<Told>,
+    pub is_finishing_upgrade: AtomicBool,
+    pub access_model: Arc<AccessModel>,
 }
 
 /// The result of one attempt at an operation.
@@ -47,11 +47,11 @@ enum Attempt {
     /// Rejected permanently, with the reason.
     Refused(String),
     /// Failed temporarily, with the reason.
-    Again(String),
+    Retry(String),
 }
 
 /// Performs all operations of a case. Dropping the future abandons the unfinished ones.
-pub async fn play(operators: Arc<Operators>, case: &Case) {
+pub async fn run_operations(operators: Arc<Operators>, case: &Case) {
     let start = Instant::now();
     let mut under_way = JoinSet::new();
     for planned in case.operations.iter().copied() {
@@ -59,36 +59,36 @@ pub async fn play(operators: Arc<Operators>, case: &Case) {
         under_way.spawn(async move {
             sleep_until(start + Duration::from_millis(planned.at_ms)).await;
             operators.observed.trace.line(format_args!("operation: {:?}", planned.operation));
-            operators.carry_out(planned.operation).await;
+            operators.perform(planned.operation).await;
         });
     }
     while under_way.join_next().await.is_some() {}
 }
 
 impl Operators {
-    async fn carry_out(&self, operation: Operation) {
-        let deadline = Instant::now() + PATIENCE;
-        for turn in 0.. {
-            let (rare, told) = match self.attempt(operation, turn).await {
+    async fn perform(&self, operation: Operation) {
+        let deadline = Instant::now() + OPERATION_TIMEOUT;
+        for attempt_number in 0.. {
+            let (rare, message) = match self.attempt(operation, attempt_number).await {
                 Attempt::Done => ("operation done", String::new()),
                 Attempt::Refused(why) => ("operation refused", why),
-                Attempt::Again(_) if Instant::now() < deadline => {
-                    sleep(AGAIN).await;
+                Attempt::Retry(_) if Instant::now() < deadline => {
+                    sleep(RETRY_DELAY).await;
                     continue;
                 }
-                Attempt::Again(why) => ("operation given up", why),
+                Attempt::Retry(why) => ("operation given up", why),
             };
             self.observed.saw(rare);
-            self.observed.trace.line(format_args!("{rare}: {operation:?} {told}"));
+            self.observed.trace.line(format_args!("{rare}: {operation:?} {message}"));
             if rare == "operation done" {
-                self.saw(operation);
+                self.count_coverage(operation);
             }
             return;
         }
     }
 
     /// Increments the coverage counter for a successful operation, if it has one.
-    fn saw(&self, operation: Operation) {
+    fn count_coverage(&self, operation: Operation) {
         if matches!(operation, Operation::ReplaceStore { .. }) {
             self.observed.saw("store replaced");
         } else if matches!(operation, Operation::Exchange { newer: false, .. }) {
@@ -98,7 +98,7 @@ impl Operators {
         }
     }
 
-    async fn attempt(&self, operation: Operation, turn: usize) -> Attempt {
+    async fn attempt(&self, operation: Operation, attempt_number: usize) -> Attempt {
         let cluster = latest(&self.nodes);
         let command = match operation {
             Operation::Start { node } => return self.start(node),
@@ -106,32 +106,32 @@ impl Operators {
             Operation::Add { node } => self.add(node),
             Operation::ReplaceStore { node } => self.replace(&cluster, node),
             Operation::Remove { node } => self.remove(node),
-            Operation::Move { shard, pick } => requested(&cluster, ShardId(shard), pick),
-            Operation::Drain { node } => Ok(Command::DrainNode { node: NodeId(node) }),
-            Operation::Undrain { node } => Ok(Command::UndrainNode { node: NodeId(node) }),
-            Operation::SetReplication { copies } => self.set_replication(&cluster, copies),
-            Operation::Exchange { node, newer } => return self.exchange(node, newer),
-            Operation::FinishUpgrade => self.finish_upgrade(turn),
-            Operation::CreateToken { token } => Ok(Told::create(token)),
+            Operation::Move { shard, pick } => move_command(&cluster, ShardId(shard), pick),
+            Operation::Drain { node } => Ok(ClusterCommand::DrainNode { node: NodeId(node) }),
+            Operation::Undrain { node } => Ok(ClusterCommand::UndrainNode { node: NodeId(node) }),
+            Operation::SetReplication { copies: replication_factor } => self.set_replication(&cluster, replication_factor),
+            Operation::Exchange { node, newer } => return self.switch_build(node, newer),
+            Operation::FinishUpgrade => self.finish_upgrade(attempt_number),
+            Operation::CreateToken { token } => Ok(AccessModel::create(token)),
             Operation::RevokeToken { token } => {
-                self.told.revoke(token).ok_or_else(|| Attempt::Again("the token has not been created yet".to_owned()))
+                self.access_model.revoke(token).ok_or_else(|| Attempt::Retry("the token has not been created yet".to_owned()))
             }
-            Operation::LimitTenant { rate } => Ok(Told::limit(rate)),
+            Operation::LimitTenant { rate } => Ok(AccessModel::limit(rate)),
             Operation::LimitStreams { streams } => {
                 let limits = TenantLimits { streams: Some(streams), ..TenantLimits::default() };
-                Ok(Command::SetTenant { tenant: CROWDED.to_owned(), limits: Some(limits) })
+                Ok(ClusterCommand::SetTenant { tenant: STREAM_LIMITED_TENANT.to_owned(), limits: Some(limits) })
             }
         };
         match command {
             // The HTTP routes make the same check, because a node on the previous build would not understand the command.
-            Ok(command) if command.needs() > cluster.level() && !matches!(command, Command::RaiseLevel { .. }) => {
-                Attempt::Again("the upgrade is not finished".to_owned())
+            Ok(command) if command.min_cluster_version() > cluster.version() && !matches!(command, ClusterCommand::RaiseLevel { .. }) => {
+                Attempt::Retry("the upgrade is not finished".to_owned())
             }
             Ok(command) => {
-                let attempt = self.govern(turn, command.clone()).await;
-                // `Told` would mistake a stream limit for the rate limit that it checks.
+                let attempt = self.propose(attempt_number, command.clone()).await;
+                // `AccessModel` would mistake a stream limit for the rate limit that it checks.
                 if matches!(attempt, Attempt::Done) && !matches!(operation, Operation::LimitStreams { .. }) {
-                    self.told.done(&command);
+                    self.access_model.record_acknowledged(&command);
                 }
                 attempt
             }
@@ -152,13 +152,13 @@ impl Operators {
         }
     }
 
-    fn exchange(&self, id: u64, newer: bool) -> Attempt {
-        if !newer && self.finishes.load(Ordering::Relaxed) {
+    fn switch_build(&self, id: u64, newer: bool) -> Attempt {
+        if !newer && self.is_finishing_upgrade.load(Ordering::Relaxed) {
             return Attempt::Refused("the upgrade is being finished".to_owned());
         }
         match self.node(id) {
             Ok(node) => {
-                node.exchange(newer);
+                node.switch_build(newer);
                 Attempt::Done
             }
             Err(not) => not,
@@ -166,17 +166,17 @@ impl Operators {
     }
 
     /// Decides from the view of the selected node, as the HTTP route does. Waits until that node knows of every downgraded node.
-    fn finish_upgrade(&self, turn: usize) -> Result<Command, Attempt> {
-        let again = |why: &str| Attempt::Again(why.to_owned());
-        let ups: Vec<Up> = self.nodes.iter().filter_map(|node| node.up()).filter(belongs).collect();
-        let up = ups.get(turn % ups.len().max(1)).ok_or_else(|| again("no cluster member is up"))?;
-        let board = &up.site.board;
-        let levels = board.peers().supported_versions();
-        let unheard = |node: &Arc<Node>| node.is_older() && levels.get(&node.id) > Some(&Level::FIRST);
-        let upgrade = board.cluster().borrow().upgrade(&levels);
-        if upgrade.waits.is_empty() && !self.nodes.iter().any(unheard) {
-            self.finishes.store(true, Ordering::Relaxed);
-            Ok(Command::RaiseLevel { level: upgrade.newest })
+    fn finish_upgrade(&self, attempt_number: usize) -> Result<ClusterCommand, Attempt> {
+        let again = |why: &str| Attempt::Retry(why.to_owned());
+        let ups: Vec<RunningNode> = self.nodes.iter().filter_map(|node| node.up()).filter(is_member).collect();
+        let up = ups.get(attempt_number % ups.len().max(1)).ok_or_else(|| again("no cluster member is up"))?;
+        let node_state = &up.context.state;
+        let cluster_versions = node_state.peers().supported_versions();
+        let unheard = |node: &Arc<Node>| node.is_older() && cluster_versions.get(&node.id) > Some(&ClusterVersion::FIRST);
+        let upgrade = node_state.cluster().borrow().upgrade_status(&cluster_versions);
+        if upgrade.blocking_nodes.is_empty() && !self.nodes.iter().any(unheard) {
+            self.is_finishing_upgrade.store(true, Ordering::Relaxed);
+            Ok(ClusterCommand::RaiseLevel { level: upgrade.newest })
         } else {
             Err(again("some nodes are unreachable or run the older build"))
         }
@@ -184,111 +184,111 @@ impl Operators {
 
     /// Lowers the replication factor only while all members are up. Otherwise a node that is down could hold one of two remaining replicas,
     /// and the group would have no majority.
-    fn set_replication(&self, cluster: &Cluster, copies: u32) -> Result<Command, Attempt> {
+    fn set_replication(&self, cluster: &ClusterState, replication_factor: u32) -> Result<ClusterCommand, Attempt> {
         let is_away = |node: &&Arc<Node>| state(cluster, node).is_some() && node.up().is_none();
         match self.nodes.iter().find(is_away) {
-            Some(away) if copies < cluster.copies() => Err(Attempt::Again(format!("node {} is down", away.id))),
-            Some(_) | None => Ok(Command::SetReplication { copies }),
+            Some(away) if replication_factor < cluster.replication_factor() => Err(Attempt::Retry(format!("node {} is down", away.id))),
+            Some(_) | None => Ok(ClusterCommand::SetReplication { copies: replication_factor }),
         }
     }
 
-    fn add(&self, id: u64) -> Result<Command, Attempt> {
+    fn add(&self, id: u64) -> Result<ClusterCommand, Attempt> {
         let node = self.node(id)?;
         node.switch_on();
-        let store = node.store().ok_or_else(|| Attempt::Again("the node has no data directory yet".to_owned()))?;
+        let data_dir = node.data_dir_id().ok_or_else(|| Attempt::Retry("the node has no data directory yet".to_owned()))?;
         let settings = node.config.cluster.node(node.id).expect("a node is listed in its own cluster file");
         let zone = settings.zone.as_ref().map_or("", |zone| zone.as_str()).to_owned();
-        self.observed.taken_in(node.id);
-        Ok(Command::AddNode { node: node.id, store, address: settings.peer.as_str().to_owned(), zone })
+        self.observed.node_admitted(node.id);
+        Ok(ClusterCommand::AddNode { node: node.id, store: data_dir, address: settings.peer.as_str().to_owned(), zone })
     }
 
     /// Returns the command only if the node's data directory differs from the one that the cluster has recorded.
-    fn replace(&self, cluster: &Cluster, id: u64) -> Result<Command, Attempt> {
+    fn replace(&self, cluster: &ClusterState, id: u64) -> Result<ClusterCommand, Attempt> {
         let node = self.node(id)?;
-        let store = node.store().ok_or_else(|| Attempt::Again("the node has no data directory yet".to_owned()))?;
+        let data_dir = node.data_dir_id().ok_or_else(|| Attempt::Retry("the node has no data directory yet".to_owned()))?;
         let member = cluster.members().get(&node.id);
-        if member.is_none_or(|member| member.store == store) {
-            return Err(Attempt::Again("the node's data directory has not changed".to_owned()));
+        if member.is_none_or(|member| member.store == data_dir) {
+            return Err(Attempt::Retry("the node's data directory has not changed".to_owned()));
         }
-        self.observed.taken_in(node.id);
-        Ok(Command::ReplaceStore { node: node.id, store })
+        self.observed.node_admitted(node.id);
+        Ok(ClusterCommand::ReplaceStore { node: node.id, store: data_dir })
     }
 
-    fn remove(&self, id: u64) -> Result<Command, Attempt> {
+    fn remove(&self, id: u64) -> Result<ClusterCommand, Attempt> {
         let node = self.node(id)?;
         node.expect_removal();
-        Ok(Command::RemoveNode { node: node.id })
+        Ok(ClusterCommand::RemoveNode { node: node.id })
     }
 
     /// Proposes a command through a running member, chosen round-robin.
-    async fn govern(&self, turn: usize, command: Command) -> Attempt {
-        let ups: Vec<Up> = self.nodes.iter().filter_map(|node| node.up()).filter(belongs).collect();
+    async fn propose(&self, attempt_number: usize, command: ClusterCommand) -> Attempt {
+        let ups: Vec<RunningNode> = self.nodes.iter().filter_map(|node| node.up()).filter(is_member).collect();
         if ups.is_empty() {
-            return Attempt::Again("no cluster member is up".to_owned());
+            return Attempt::Retry("no cluster member is up".to_owned());
         }
-        let up = &ups[turn % ups.len()];
+        let up = &ups[attempt_number % ups.len()];
         let carried = tokio::select! {
             biased;
-            () = up.life.ended() => return Attempt::Again("the node stopped during the request".to_owned()),
-            carried = govern(&up.site, command) => carried,
+            () = up.incarnation.ended() => return Attempt::Retry("the node stopped during the request".to_owned()),
+            carried = propose_command(&up.context, command) => carried,
         };
         match carried {
-            Ok(Governed::Done) => Attempt::Done,
-            Ok(Governed::Refused { class: Class::Retry, why }) => Attempt::Again(why),
-            Ok(Governed::Refused { why, .. }) => Attempt::Refused(why),
-            Err(why) => Attempt::Again(why.to_string()),
+            Ok(MetadataOutcome::Done) => Attempt::Done,
+            Ok(MetadataOutcome::Refused { class: ErrorClass::Retry, why }) => Attempt::Retry(why),
+            Ok(MetadataOutcome::Refused { why, .. }) => Attempt::Refused(why),
+            Err(why) => Attempt::Retry(why.to_string()),
         }
     }
 
-    fn transfer(&self, cluster: &Cluster, shard: ShardId, pick: u64) -> Attempt {
+    fn transfer(&self, cluster: &ClusterState, shard: ShardId, pick: u64) -> Attempt {
         let Some(placement) = cluster.placement(shard) else {
-            return Attempt::Again("the shard has not been placed yet".to_owned());
+            return Attempt::Retry("the shard has not been placed yet".to_owned());
         };
         let leads =
-            |up: &Up| up.site.board.shards().status(shard).is_some_and(|standing| standing.role == Role::Leader);
+            |up: &RunningNode| up.context.state.shards().status(shard).is_some_and(|status| status.role == Role::Leader);
         let Some(leader) = self.nodes.iter().filter_map(|node| node.up()).find(leads) else {
-            return Attempt::Again("the shard has no leader".to_owned());
+            return Attempt::Retry("the shard has no leader".to_owned());
         };
         let others: Vec<NodeId> =
-            placement.replicas.keys().copied().filter(|node| *node != leader.site.env.node).collect();
-        let Some(to) = counted(&others, pick) else {
+            placement.replicas.keys().copied().filter(|node| *node != leader.context.env.node).collect();
+        let Some(to) = pick_node(&others, pick) else {
             return Attempt::Refused("the shard has no other replica".to_owned());
         };
-        let replica = leader.site.board.shards().replica(shard);
-        if replica.is_some_and(|replica| replica.cast(ReplicaMessage::Transfer(to)).is_ok()) {
+        let replica = leader.context.state.shards().replica(shard);
+        if replica.is_some_and(|replica| replica.cast(ReplicaMessage::TransferLeadership(to)).is_ok()) {
             Attempt::Done
         } else {
-            Attempt::Again("the leader's replica is not running".to_owned())
+            Attempt::Retry("the leader's replica is not running".to_owned())
         }
     }
 }
 
-fn belongs(up: &Up) -> bool {
-    up.site.board.cluster().borrow().identity().is_some()
+fn is_member(up: &RunningNode) -> bool {
+    up.context.state.cluster().borrow().id().is_some()
 }
 
 /// Returns the node at index `pick`, modulo the number of nodes.
-fn counted(nodes: &[NodeId], pick: u64) -> Option<NodeId> {
+fn pick_node(nodes: &[NodeId], pick: u64) -> Option<NodeId> {
     let count = u64::try_from(nodes.len()).expect("the node count is small");
     let at = usize::try_from(pick.checked_rem(count)?).expect("the node count is small");
     Some(nodes[at])
 }
 
 /// Returns the command that moves a replica of a shard to a node that has none.
-fn requested(cluster: &Cluster, shard: ShardId, pick: u64) -> Result<Command, Attempt> {
+fn move_command(cluster: &ClusterState, shard: ShardId, pick: u64) -> Result<ClusterCommand, Attempt> {
     let placement =
-        cluster.placement(shard).ok_or_else(|| Attempt::Again("the shard has not been placed yet".to_owned()))?;
+        cluster.placement(shard).ok_or_else(|| Attempt::Retry("the shard has not been placed yet".to_owned()))?;
     let from: Vec<NodeId> = placement.replicas.keys().copied().collect();
     let able = cluster.members().iter().filter(|(_, member)| member.state == MemberState::Active);
     let to: Vec<NodeId> = able.map(|(node, _)| *node).filter(|node| !placement.replicas.contains_key(node)).collect();
-    match (counted(&from, pick), counted(&to, pick / 3)) {
-        (Some(from), Some(to)) => Ok(Command::BeginMove {
+    match (pick_node(&from, pick), pick_node(&to, pick / 3)) {
+        (Some(from), Some(to)) => Ok(ClusterCommand::BeginMove {
             shard,
             add: Some(to),
             remove: Some(from),
             why: MoveReason::Requested,
             expects: cluster.shards().epoch,
         }),
-        (Some(_) | None, Some(_) | None) => Err(Attempt::Again("no node can take the replica".to_owned())),
+        (Some(_) | None, Some(_) | None) => Err(Attempt::Retry("no node can take the replica".to_owned())),
     }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::thread;
 
 use anyhow::{Context as _, Result, ensure};
-use millpond_simulations::case::{Case, Report};
+use millpond_simulations::case::{Case, RunReport};
 use millpond_simulations::world;
 use serde::{Deserialize, Serialize};
 
@@ -15,9 +15,9 @@ const STACK_BYTES: usize = 64 << 20;
 
 /// A case and its report.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Outcome {
+pub(crate) struct RunOutput {
     pub(crate) case: Case,
-    pub(crate) report: Report,
+    pub(crate) report: RunReport,
     /// Number of `getrandom` calls that bypassed the simulation's random streams.
     pub(crate) random_calls: u64,
     /// Number of clock reads that bypassed the simulation's clocks.
@@ -28,8 +28,8 @@ pub(crate) struct Outcome {
 ///
 /// # Errors
 /// Fails if the shim is not active or the trace cannot be written. A panic in the simulation is reported as a violation instead.
-pub(crate) fn play(case: Case, trace: Option<&Path>) -> Result<Outcome> {
-    ensure!(millpond_shim::takes_effect(), "the shim does not control this process's clocks and randomness");
+pub(crate) fn run_case(case: Case, trace: Option<&Path>) -> Result<RunOutput> {
+    ensure!(millpond_shim::is_active(), "the shim does not control this process's clocks and randomness");
     let trace = trace.map(TraceFile::create).transpose()?;
     millpond_shim::freeze(case.seed);
     // A new thread gets its hash map keys from the seed, and can have a larger stack.
@@ -37,10 +37,10 @@ pub(crate) fn play(case: Case, trace: Option<&Path>) -> Result<Outcome> {
     let world = thread::Builder::new().name("world".to_owned()).stack_size(STACK_BYTES);
     let played = world.spawn(move || world::run(&playing, writer.map(|writer| Box::new(writer) as _)));
     let report = played.context("starting the simulation thread")?.join().unwrap_or_else(|panic| {
-        let violations = vec![format!("the simulation panicked: {}", world::words_of(&*panic))];
-        Report { violations, ..Report::default() }
+        let violations = vec![format!("the simulation panicked: {}", world::panic_message(&*panic))];
+        RunReport { violations, ..RunReport::default() }
     });
     let calls = millpond_shim::calls();
     trace.map_or(Ok(()), TraceFile::finish)?;
-    Ok(Outcome { case, report, random_calls: calls.random, clock_calls: calls.clock })
+    Ok(RunOutput { case, report, random_calls: calls.random, clock_calls: calls.clock })
 }

@@ -9,7 +9,7 @@ const BUSY_MS_MIN: u64 = 1_000;
 const BUSY_STEPS: u64 = 8;
 
 /// Runs candidate cases for the shrinker.
-pub trait Tries {
+pub trait CandidateRunner {
     /// A failure to run the candidates.
     type Error;
 
@@ -19,46 +19,46 @@ pub trait Tries {
 
 /// The result of shrinking.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Shrunk {
+pub struct ShrinkResult {
     /// The smallest failing case found.
     pub case: Case,
     /// True if no step can shrink the case further, false if the attempts ran out.
-    pub least: bool,
+    pub is_minimal: bool,
     /// Number of candidates tried.
     pub attempts: u32,
 }
 
 /// Shrinks a failing case, trying at most `attempts_max` candidates.
-pub fn shrink<T: Tries>(case: Case, attempts_max: u32, tries: &mut T) -> Result<Shrunk, T::Error> {
-    let mut shrinking = Shrinking { case, attempts: 0, attempts_max, tries };
+pub fn shrink<T: CandidateRunner>(case: Case, attempts_max: u32, runner: &mut T) -> Result<ShrinkResult, T::Error> {
+    let mut shrinking = Shrinker { case, attempts: 0, attempts_max, runner };
     loop {
         let before = shrinking.case.clone();
         shrinking.fewer_faults()?;
         shrinking.less_time()?;
         shrinking.fewer_clients()?;
-        let least = shrinking.case == before && shrinking.attempts < attempts_max;
-        if least || shrinking.attempts >= attempts_max {
-            return Ok(Shrunk { case: shrinking.case, least, attempts: shrinking.attempts });
+        let is_minimal = shrinking.case == before && shrinking.attempts < attempts_max;
+        if is_minimal || shrinking.attempts >= attempts_max {
+            return Ok(ShrinkResult { case: shrinking.case, is_minimal, attempts: shrinking.attempts });
         }
     }
 }
 
-struct Shrinking<'a, T> {
+struct Shrinker<'a, T> {
     case: Case,
     attempts: u32,
     attempts_max: u32,
-    tries: &'a mut T,
+    runner: &'a mut T,
 }
 
-impl<T: Tries> Shrinking<'_, T> {
+impl<T: CandidateRunner> Shrinker<'_, T> {
     /// Adopts the first failing candidate and returns its index. Tries only as many candidates as there are attempts left.
-    fn take(&mut self, mut candidates: Vec<Case>) -> Result<Option<usize>, T::Error> {
+    fn try_candidates(&mut self, mut candidates: Vec<Case>) -> Result<Option<usize>, T::Error> {
         let left = self.attempts_max - self.attempts;
         candidates.truncate(usize::try_from(left).unwrap_or(usize::MAX));
         if candidates.is_empty() {
             return Ok(None);
         }
-        let found = self.tries.first_failing(&candidates)?;
+        let found = self.runner.first_failing(&candidates)?;
         let tried = found.map_or(candidates.len(), |at| at + 1);
         self.attempts += u32::try_from(tried).expect("at most `attempts_max`");
         if let Some(at) = found {
@@ -77,7 +77,7 @@ impl<T: Tries> Shrinking<'_, T> {
             }
             parts = parts.min(count);
             let candidates = (0..parts).map(|part| self.without(count * part / parts, count * (part + 1) / parts));
-            match self.take(candidates.collect())? {
+            match self.try_candidates(candidates.collect())? {
                 Some(_) => parts = (parts - 1).max(1),
                 None if parts == count => break,
                 None => parts *= 2,
@@ -106,7 +106,7 @@ impl<T: Tries> Shrinking<'_, T> {
             .filter(|shorter| shorter.busy_ms < self.case.busy_ms)
             .collect();
         candidates.dedup();
-        self.take(candidates)?;
+        self.try_candidates(candidates)?;
         Ok(())
     }
 
@@ -127,7 +127,7 @@ impl<T: Tries> Shrinking<'_, T> {
             candidates.push(with(&|case| case.knobs.senders = None));
         }
         candidates.extend((1..self.case.knobs.clients).map(|clients| with(&|case| case.knobs.clients = clients)));
-        self.take(candidates)?;
+        self.try_candidates(candidates)?;
         Ok(())
     }
 }
@@ -135,13 +135,13 @@ impl<T: Tries> Shrinking<'_, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::case::{Operation, Planned, Timed};
-    use crate::draw;
+    use crate::case::{Operation, TimedOperation, TimedFault};
+    use crate::generator;
 
     /// Fails the candidates that match a predicate, and counts the attempts.
-    struct Judge<F>(F, u32);
+    struct PredicateRunner<F>(F, u32);
 
-    impl<F: Fn(&Case) -> bool> Tries for Judge<F> {
+    impl<F: Fn(&Case) -> bool> CandidateRunner for PredicateRunner<F> {
         type Error = std::convert::Infallible;
 
         fn first_failing(&mut self, candidates: &[Case]) -> Result<Option<usize>, Self::Error> {
@@ -151,22 +151,22 @@ mod tests {
         }
     }
 
-    fn shrunk(case: &Case, attempts: u32, fails: impl Fn(&Case) -> bool) -> Shrunk {
+    fn shrunk(case: &Case, attempts: u32, fails: impl Fn(&Case) -> bool) -> ShrinkResult {
         assert!(fails(case));
-        let mut judge = Judge(&fails, 0);
-        let Ok(shrunk) = shrink(case.clone(), attempts, &mut judge);
+        let mut predicate_runner = PredicateRunner(&fails, 0);
+        let Ok(shrunk) = shrink(case.clone(), attempts, &mut predicate_runner);
         assert!(fails(&shrunk.case));
-        assert_eq!(judge.1, shrunk.attempts);
+        assert_eq!(predicate_runner.1, shrunk.attempts);
         shrunk
     }
 
     /// Returns a generated case with many faults at distinct times.
-    fn crowded() -> Case {
-        let mut case = (0..).map(|seed| draw::draw(seed, 3)).find(|case| case.faults.len() >= 12).unwrap();
+    fn case_with_many_faults() -> Case {
+        let mut case = (0..).map(|seed| generator::draw(seed, 3)).find(|case| case.faults.len() >= 12).unwrap();
         case.knobs.clients = 4;
         case.operations.clear();
         let spaced =
-            case.faults.into_iter().zip(1..).map(|(timed, at): (Timed, u64)| Timed { at_ms: at * 500, ..timed });
+            case.faults.into_iter().zip(1..).map(|(timed, at): (TimedFault, u64)| TimedFault { at_ms: at * 500, ..timed });
         case.faults = spaced.collect();
         case.busy_ms = 20_000;
         case
@@ -174,49 +174,49 @@ mod tests {
 
     #[test]
     fn shrinking_keeps_only_the_two_required_faults() {
-        let case = crowded();
+        let case = case_with_many_faults();
         let (first, second) = (case.faults[2].clone(), case.faults[9].clone());
         let fails =
             |case: &Case| case.faults.contains(&first) && case.faults.contains(&second) && case.knobs.clients > 1;
         let found = shrunk(&case, 500, fails);
         assert_eq!(found.case.faults, [first.clone(), second.clone()]);
-        assert_eq!((found.case.busy_ms, found.case.knobs.clients, found.least), (second.at_ms + 1, 2, true));
+        assert_eq!((found.case.busy_ms, found.case.knobs.clients, found.is_minimal), (second.at_ms + 1, 2, true));
         assert!(found.attempts < 80, "{} attempts", found.attempts);
     }
 
     #[test]
     fn shrinking_removes_irrelevant_operations() {
-        let operations = (1..=6).map(|node| Planned { at_ms: node * 3_000, operation: Operation::Drain { node } });
-        let case = Case { operations: operations.collect(), ..crowded() };
+        let operations = (1..=6).map(|node| TimedOperation { at_ms: node * 3_000, operation: Operation::Drain { node } });
+        let case = Case { operations: operations.collect(), ..case_with_many_faults() };
         let (fault, operation) = (case.faults[7].clone(), case.operations[4]);
         let found = shrunk(&case, 500, |case| case.faults.contains(&fault) && case.operations.contains(&operation));
         assert_eq!((&found.case.faults, &found.case.operations), (&vec![fault], &vec![operation]));
-        assert!(found.case.busy_ms == operation.at_ms + 1 && found.least);
+        assert!(found.case.busy_ms == operation.at_ms + 1 && found.is_minimal);
     }
 
     #[test]
     fn a_case_that_always_fails_shrinks_to_no_faults() {
-        let found = shrunk(&crowded(), 500, |_| true);
+        let found = shrunk(&case_with_many_faults(), 500, |_| true);
         assert_eq!((found.case.faults.len(), found.case.busy_ms, found.case.knobs.clients), (0, BUSY_MS_MIN, 1));
-        assert!(found.least && found.attempts < 10, "{} attempts", found.attempts);
+        assert!(found.is_minimal && found.attempts < 10, "{} attempts", found.attempts);
     }
 
     #[test]
     fn a_minimal_case_is_unchanged() {
-        let case = crowded();
+        let case = case_with_many_faults();
         let found = shrunk(&case, 500, |candidate| *candidate == case);
-        assert_eq!((found.case, found.least), (case, true));
+        assert_eq!((found.case, found.is_minimal), (case, true));
     }
 
     #[test]
     fn shrinking_stops_at_the_attempt_limit_and_keeps_its_progress() {
-        let case = crowded();
+        let case = case_with_many_faults();
         let last = case.faults.last().unwrap().clone();
         let mut fewest = usize::MAX;
         for attempts in 0..40 {
             let found = shrunk(&case, attempts, |case: &Case| case.faults.contains(&last));
             assert!(found.attempts <= attempts && found.attempts < 40, "{} of {attempts}", found.attempts);
-            assert_eq!(found.least, found.attempts < attempts);
+            assert_eq!(found.is_minimal, found.attempts < attempts);
             assert!(found.case.faults.len() <= fewest, "more attempts left more faults");
             fewest = found.case.faults.len();
         }
@@ -225,7 +225,7 @@ mod tests {
 
     #[test]
     fn shrinking_keeps_the_minimum_required_number_of_faults() {
-        let found = shrunk(&crowded(), 500, |case: &Case| case.faults.len() >= 3);
+        let found = shrunk(&case_with_many_faults(), 500, |case: &Case| case.faults.len() >= 3);
         assert_eq!(found.case.faults.len(), 3);
     }
 }

@@ -24,7 +24,7 @@ struct Lines {
 }
 
 /// The summary of a finished trace.
-pub struct Ended {
+pub struct TraceSummary {
     /// The digest of all lines.
     pub digest: u64,
     /// The number of lines.
@@ -64,12 +64,12 @@ impl Trace {
     }
 
     /// Flushes the output and returns the summary.
-    pub fn end(&self) -> Ended {
+    pub fn end(&self) -> TraceSummary {
         let mut lines = self.lines();
         if let Some(out) = &mut lines.out {
             let _ = out.flush();
         }
-        Ended { digest: lines.digest.digest(), count: lines.count, tail: lines.tail.iter().cloned().collect() }
+        TraceSummary { digest: lines.digest.digest(), count: lines.count, tail: lines.tail.iter().cloned().collect() }
     }
 
     fn lines(&self) -> MutexGuard<'_, Lines> {

@@ -69,8 +69,8 @@ mod tests {
 
     #[test]
     fn finish_flushes_the_whole_trace() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("trace");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("trace");
         let trace = TraceFile::create(&path).unwrap();
         let mut writer = trace.writer();
         writeln!(writer, "one").unwrap();

@@ -10,24 +10,24 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use millpond::class::Class;
-use millpond::entry::{Entry, EntryKind, HardState, Position, Recovered};
+use millpond::class::ErrorClass;
+use millpond::entry::{Entry, EntryKind, HardState, Position, RecoveredRaftLog};
 use millpond::id::{Index, ReplicaId, ShardId, Term};
 use millpond::storage::disk::Disk;
 use millpond::storage::error::StorageError;
-use millpond::storage::lossy::{Draws, LossyDisk};
-use millpond::storage::wal::{LogOp, Wal, WalOptions};
+use millpond::storage::lossy::{SeededRng, LossyDisk};
+use millpond::storage::wal::{RaftLogOp, Wal, WalOptions};
 
-use crate::model::{Model, Owner, Step, describe, last, steps};
+use crate::model::{WalModel, RaftLogId, Step, describe, last_index, steps};
 
 /// Default number of steps per seed.
 pub const STEPS: u32 = 300;
 /// Limit on the number of crashes injected into one recovery.
-const OPENINGS_FAULTY_MAX: u64 = 4;
+const RECOVERY_CRASHES_MAX: u64 = 4;
 
 /// Event counts of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Summary {
+pub struct WalRunSummary {
     /// Group commits flushed.
     pub flushes: u64,
     /// Crashes and kills.
@@ -47,7 +47,7 @@ pub struct Summary {
     pub recycled: u64,
 }
 
-impl AddAssign for Summary {
+impl AddAssign for WalRunSummary {
     fn add_assign(&mut self, other: Self) {
         self.flushes += other.flushes;
         self.crashes += other.crashes;
@@ -65,8 +65,8 @@ impl AddAssign for Summary {
 ///
 /// # Errors
 /// Returns the first invariant violation and the step at which it occurred.
-pub fn run(seed: u64, steps: u32) -> Result<Summary> {
-    let mut world = World::new(seed)?;
+pub fn run(seed: u64, steps: u32) -> Result<WalRunSummary> {
+    let mut world = WalSimulation::new(seed)?;
     for at in 0..steps {
         world.step().with_context(|| format!("step {at}"))?;
     }
@@ -76,14 +76,14 @@ pub fn run(seed: u64, steps: u32) -> Result<Summary> {
 
 /// A durable state and the steps appended since.
 #[derive(Debug, Default)]
-struct Story {
-    base: Model,
-    steps: Vec<(Owner, Step)>,
+struct PendingSteps {
+    base: WalModel,
+    steps: Vec<(RaftLogId, Step)>,
 }
 
-impl Story {
+impl PendingSteps {
     /// Returns the model for the longest prefix of the steps that produces `found`.
-    fn matching(&self, found: &BTreeMap<Owner, Recovered>) -> Option<Model> {
+    fn matching(&self, found: &BTreeMap<RaftLogId, RecoveredRaftLog>) -> Option<WalModel> {
         let mut model = self.base.clone();
         let mut matching = (model.as_loaded() == *found).then(|| model.clone());
         for (owner, step) in &self.steps {
@@ -95,70 +95,70 @@ impl Story {
         matching
     }
 
-    fn told(&self) -> Model {
+    fn apply_all(&self) -> WalModel {
         let mut model = self.base.clone();
         self.steps.iter().for_each(|(owner, step)| model.step(*owner, step));
         model
     }
 }
 
-struct World {
-    draws: Draws,
+struct WalSimulation {
+    rng: SeededRng,
     disk: LossyDisk,
     options: WalOptions,
     wal: Option<Wal>,
-    story: Story,
+    pending: PendingSteps,
     /// The state before the last flush and the steps of that flush, which recovery may truncate if they are corrupted.
-    last_group: Story,
+    last_group: PendingSteps,
     term: u64,
-    summary: Summary,
+    summary: WalRunSummary,
 }
 
-impl World {
+impl WalSimulation {
     fn new(seed: u64) -> Result<Self> {
-        let mut draws = Draws::new(seed);
-        let segment_bytes = 8192 << draws.below(3);
+        let mut rng = SeededRng::new(seed);
+        let file_bytes = 8192 << rng.below(3);
         let reserve_bytes = 4096;
         let options = WalOptions {
-            segment_bytes,
-            bytes_max: segment_bytes * (4 + draws.below(8)),
+            file_bytes,
+            bytes_max: file_bytes * (4 + rng.below(8)),
             reserve_bytes,
-            pin_bytes_max: draws.below(reserve_bytes / 4),
+            pin_bytes_max: rng.below(reserve_bytes / 4),
         };
-        let disk = LossyDisk::new(draws.draw());
+        let disk = LossyDisk::new(rng.next_u64());
         let mut world = Self {
-            draws,
+            rng,
             disk,
             options,
             wal: None,
-            story: Story::default(),
-            last_group: Story::default(),
+            pending: PendingSteps::default(),
+            last_group: PendingSteps::default(),
             term: 1,
-            summary: Summary::default(),
+            summary: WalRunSummary::default(),
         };
         world.open()?;
         Ok(world)
     }
 
     fn step(&mut self) -> Result<()> {
-        match self.draws.below(100) {
+        match self.rng.below(100) {
             0..60 => self.change(),
             60..78 => self.flush(),
-            78..86 => self.tend(),
+            78..86 => self.maintain(),
             86..89 => self.check_reads(),
             89..92 => self.crash(true),
             92..94 => {
-                let after = self.draws.below(12);
+                let after = self.rng.below(12);
                 self.disk.power_off_after(after);
                 Ok(())
             }
             94 => {
-                let after = self.draws.below(12);
+                let after = self.rng.below(12);
                 self.disk.fail_sync_after(after);
                 Ok(())
             }
             95 => {
-                let more = self.draws.below(4 * self.options.segment_bytes);
+                let more = self.rng.below(4 * self.options.file_bytes);
                 self.disk.set_capacity(self.disk.used_bytes() + more);
                 Ok(())
             }
@@ -175,12 +175,12 @@ impl World {
     }
 
     fn change(&mut self) -> Result<()> {
-        let owner = (ShardId(self.draws.below(4) as u32), ReplicaId(1 + self.draws.below(2)));
-        let log = self.story.told().log(owner);
-        if self.draws.below(40) == 0 {
+        let owner = (ShardId(self.rng.below(4) as u32), ReplicaId(1 + self.rng.below(2)));
+        let log = self.pending.apply_all().raft_log(owner);
+        if self.rng.below(40) == 0 {
             return match self.wal().forget(owner.0, owner.1) {
                 Ok(()) => {
-                    self.story.steps.push((owner, Step::Forget));
+                    self.pending.steps.push((owner, Step::Forget));
                     Ok(())
                 }
                 Err(error) => self.failed(error),
@@ -189,51 +189,51 @@ impl World {
         let op = self.op(&log);
         match self.wal().append(owner.0, owner.1, op.clone()) {
             Ok(()) => {
-                self.story.steps.extend(steps(&op, last(&log)).into_iter().map(|step| (owner, step)));
+                self.pending.steps.extend(steps(&op, last_index(&log)).into_iter().map(|step| (owner, step)));
                 Ok(())
             }
             Err(error) => self.failed(error),
         }
     }
 
-    fn op(&mut self, log: &Recovered) -> LogOp {
-        let end = last(log);
-        match self.draws.below(12) {
+    fn op(&mut self, log: &RecoveredRaftLog) -> RaftLogOp {
+        let end = last_index(log);
+        match self.rng.below(12) {
             0 | 1 if !log.entries.is_empty() => {
-                let entry = &log.entries[self.draws.below(log.entries.len() as u64) as usize];
-                LogOp::Trim { through: Position { index: entry.index, term: entry.term } }
+                let entry = &log.entries[self.rng.below(log.entries.len() as u64) as usize];
+                RaftLogOp::Trim { through: Position { index: entry.index, term: entry.term } }
             }
-            2 if self.draws.below(4) == 0 => {
-                let at = Position { index: Index(end.0 + self.draws.below(20)), term: Term(self.term) };
+            2 if self.rng.below(4) == 0 => {
+                let at = Position { index: Index(end.0 + self.rng.below(20)), term: Term(self.term) };
                 let commit = at.index;
-                LogOp::Install { at, hard_state: HardState { term: Term(self.term), vote: None, commit } }
+                RaftLogOp::Install { at, hard_state: HardState { term: Term(self.term), vote: None, commit } }
             }
             _ => self.append(log),
         }
     }
 
-    fn append(&mut self, log: &Recovered) -> LogOp {
-        let (trimmed, mut end) = (log.trimmed.index.0, last(log).0);
+    fn append(&mut self, log: &RecoveredRaftLog) -> RaftLogOp {
+        let (trimmed, mut end) = (log.trimmed.index.0, last_index(log).0);
         let mut truncate_from = None;
-        if end > trimmed && self.draws.below(4) == 0 {
+        if end > trimmed && self.rng.below(4) == 0 {
             self.term += 1;
-            let from = trimmed + 1 + self.draws.below(end - trimmed);
+            let from = trimmed + 1 + self.rng.below(end - trimmed);
             end = from - 1;
-            truncate_from = (self.draws.below(2) == 0).then_some(Index(from));
+            truncate_from = (self.rng.below(2) == 0).then_some(Index(from));
         }
-        let count = self.draws.below(5).max(u64::from(truncate_from.is_none() && end != last(log).0));
+        let count = self.rng.below(5).max(u64::from(truncate_from.is_none() && end != last_index(log).0));
         let entries: Vec<Entry> = (end + 1..=end + count).map(|index| self.entry(Index(index))).collect();
-        let vote = Some(ReplicaId(self.draws.below(3))).filter(|replica| replica.0 != 0);
+        let vote = Some(ReplicaId(self.rng.below(3))).filter(|replica| replica.0 != 0);
         // Keep the commit index within the earlier entries. If recovery clamped it, the check could not tell which hard state was
         // recovered.
-        let commit = Index(trimmed + self.draws.below(end - trimmed + 1));
+        let commit = Index(trimmed + self.rng.below(end - trimmed + 1));
         let state = HardState { term: Term(self.term), vote, commit };
-        LogOp::Append { truncate_from, entries, hard_state: (self.draws.below(2) == 0).then_some(state) }
+        RaftLogOp::Append { truncate_from, entries, hard_state: (self.rng.below(2) == 0).then_some(state) }
     }
 
     fn entry(&mut self, index: Index) -> Entry {
-        let size = if self.draws.below(8) == 0 { self.draws.below(2500) } else { self.draws.below(200) };
-        let fill = self.draws.draw().to_le_bytes();
+        let size = if self.rng.below(8) == 0 { self.rng.below(2500) } else { self.rng.below(200) };
+        let fill = self.rng.next_u64().to_le_bytes();
         let payload: Bytes = (0..size as usize).map(|at| fill[at % 8]).collect();
         Entry { index, term: Term(self.term), kind: EntryKind::Normal, payload }
     }
@@ -252,15 +252,15 @@ impl World {
 
     fn flushed(&mut self) {
         self.summary.flushes += 1;
-        let base = self.story.told();
-        self.last_group = std::mem::replace(&mut self.story, Story { base, steps: Vec::new() });
+        let base = self.pending.apply_all();
+        self.last_group = std::mem::replace(&mut self.pending, PendingSteps { base, steps: Vec::new() });
     }
 
-    fn tend(&mut self) -> Result<()> {
-        match self.wal().tend() {
+    fn maintain(&mut self) -> Result<()> {
+        match self.wal().maintain() {
             Ok(tended) => {
                 self.summary.recycled += tended.recycled as u64;
-                if self.story.steps.is_empty() {
+                if self.pending.steps.is_empty() {
                     return Ok(());
                 }
                 self.flushed();
@@ -287,11 +287,11 @@ impl World {
     }
 
     fn check_reads(&mut self) -> Result<()> {
-        let durable = self.story.base.clone();
+        let durable = self.pending.base.clone();
         for (owner, log) in durable.as_loaded() {
             let newer = durable.as_loaded().keys().any(|other| other.0 == owner.0 && other.1 > owner.1);
             let (Some(first), false) = (log.entries.first(), newer) else { continue };
-            let read = match self.wal().read(owner.0, first.index, Index(last(&log).0 + 1), usize::MAX) {
+            let read = match self.wal().read(owner.0, first.index, Index(last_index(&log).0 + 1), usize::MAX) {
                 Ok(read) => read,
                 Err(StorageError::Io { .. }) => return self.crash(true),
                 Err(error) => bail!("reading {owner:?}: {error}"),
@@ -305,12 +305,12 @@ impl World {
     fn crash(&mut self, faulty: bool) -> Result<()> {
         self.summary.crashes += 1;
         self.stop();
-        let mut left = if faulty { self.draws.below(OPENINGS_FAULTY_MAX) } else { 0 };
+        let mut left = if faulty { self.rng.below(RECOVERY_CRASHES_MAX) } else { 0 };
         while left > 0 {
             left -= 1;
-            let after = self.draws.below(20);
+            let after = self.rng.below(20);
             self.disk.power_off_after(after);
-            let opened = Wal::open(self.shared(), self.options, self.draws.draw());
+            let opened = Wal::open(self.shared(), self.options, self.rng.next_u64());
             match opened {
                 Ok((wal, _)) => self.wal = Some(wal),
                 Err(StorageError::Io { .. }) => self.summary.crashes_in_recovery += 1,
@@ -324,7 +324,7 @@ impl World {
 
     fn stop(&mut self) {
         self.wal = None;
-        if self.draws.below(4) == 0 { self.disk.kill() } else { self.disk.crash() }
+        if self.rng.below(4) == 0 { self.disk.kill() } else { self.disk.crash() }
     }
 
     fn shared(&self) -> Arc<dyn Disk> {
@@ -340,22 +340,22 @@ impl World {
             }
             opened => opened?,
         };
-        let matching = self.story.matching(&found);
+        let matching = self.pending.matching(&found);
         let Some(base) = matching else {
-            let (base, steps) = (describe(&self.story.base.as_loaded()), &self.story.steps);
+            let (base, steps) = (describe(&self.pending.base.as_loaded()), &self.pending.steps);
             bail!(
                 "recovered a state that was never written: {}\nflushed state: {base}\nunflushed steps: {steps:?}",
                 describe(&found)
             )
         };
-        self.story = Story { base, steps: Vec::new() };
-        self.last_group = Story { base: self.story.base.clone(), steps: Vec::new() };
+        self.pending = PendingSteps { base, steps: Vec::new() };
+        self.last_group = PendingSteps { base: self.pending.base.clone(), steps: Vec::new() };
         Ok(())
     }
 
-    fn try_open(&mut self) -> Result<BTreeMap<Owner, Recovered>, StorageError> {
-        let (mut wal, report) = Wal::open(self.shared(), self.options, self.draws.draw())?;
-        self.summary.cuts += u64::from(report.cut.is_some());
+    fn try_open(&mut self) -> Result<BTreeMap<RaftLogId, RecoveredRaftLog>, StorageError> {
+        let (mut wal, report) = Wal::open(self.shared(), self.options, self.rng.next_u64())?;
+        self.summary.cuts += u64::from(report.torn_tail.is_some());
         let owners = wal.shards();
         let found = owners.into_iter().map(|owner| Ok((owner, wal.load(owner.0, owner.1)?))).collect();
         self.wal = Some(wal);
@@ -372,8 +372,8 @@ impl World {
         self.wal = None;
         self.disk.kill();
         let names: Vec<String> = self.disk.list("wal")?.into_iter().filter(|name| name.ends_with(".seg")).collect();
-        let path = format!("wal/{}", names[self.draws.below(names.len() as u64) as usize]);
-        let (offset, bit) = (self.draws.below(self.options.segment_bytes), self.draws.below(8) as u8);
+        let path = format!("wal/{}", names[self.rng.below(names.len() as u64) as usize]);
+        let (offset, bit) = (self.rng.below(self.options.file_bytes), self.rng.below(8) as u8);
         if !self.disk.flip_bit(&path, offset, bit) {
             return self.open();
         }
@@ -388,30 +388,30 @@ impl World {
                      {steps:?}"
                     )
                 };
-                self.story = Story { base, steps: Vec::new() };
-                self.last_group = Story { base: self.story.base.clone(), steps: Vec::new() };
+                self.pending = PendingSteps { base, steps: Vec::new() };
+                self.last_group = PendingSteps { base: self.pending.base.clone(), steps: Vec::new() };
                 Ok(())
             }
             Err(StorageError::Full { .. }) => {
                 self.disk.set_capacity(u64::MAX);
-                self.mend(&path, offset, bit)
+                self.revert_flip(&path, offset, bit)
             }
             Err(error) => {
                 let named =
                     matches!(&error, StorageError::Damaged { file, offset: at, .. } if *file == path && *at <= offset);
                 let missing = matches!(error, StorageError::Missing { .. });
                 ensure!(
-                    (named || missing) && error.class() == Class::Fatal,
+                    (named || missing) && error.class() == ErrorClass::Fatal,
                     "wrong error for a bit flip at offset {offset} of {path}: {error}"
                 );
                 self.summary.refused += 1;
-                self.mend(&path, offset, bit)
+                self.revert_flip(&path, offset, bit)
             }
         }
     }
 
     /// Reverts the bit flip and checks that all data is recovered.
-    fn mend(&mut self, path: &str, offset: u64, bit: u8) -> Result<()> {
+    fn revert_flip(&mut self, path: &str, offset: u64, bit: u8) -> Result<()> {
         self.disk.kill();
         self.disk.flip_bit(path, offset, bit);
         self.open().context("after reverting the bit flip")

@@ -3,11 +3,11 @@
 //! All calls are recorded in the history, which is checked at the end of the run. The contents of a response are checked immediately
 //! against the records that were sent.
 
-mod asker;
-mod book;
-mod burden;
-mod dialects;
-mod follower;
+mod query_client;
+mod sent_records;
+mod slow_client;
+mod protocols;
+mod tail_client;
 pub mod line;
 mod senders;
 
@@ -21,41 +21,41 @@ use axum::http::{Method, StatusCode};
 use bytes::Bytes;
 use millpond::access::SINGLE_TENANT;
 use millpond::id::{Offset, ShardId};
-use millpond::storage::lossy::Draws;
-use millpond_actors::testbed::dialect::Dialect;
+use millpond::storage::lossy::SeededRng;
+use millpond_actors::testbed::encoders::WireProtocol;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::asking::RANGE;
+use crate::query_check::RANGE;
 use crate::case::Knobs;
-use crate::client::{Answer, call, escape, get};
-use crate::draw::Dice;
-use crate::ground::EPOCH;
-use crate::history::{Held, History, Outcome, Sent};
-use crate::naive::Record;
-use crate::node::{Fate, Node};
-use crate::observe::Observed;
-use asker::Asker;
-use book::Book;
-use burden::Burdener;
-use follower::{Followed, Follower};
-use line::{Fields, Format};
-pub(crate) use senders::CROWDED;
-use senders::{Kind, Ledger, Sender, Shown, UNREADABLE};
+use crate::client::{HttpResponse, call, escape, get};
+use crate::generator::SimRng;
+use crate::environment::EPOCH;
+use crate::history::{StoredRecord, History, AppendResult, SentRecord};
+use crate::reference::Record;
+use crate::node::{DesiredState, Node};
+use crate::observe::Observer;
+use query_client::QueryClient;
+use sent_records::SentRecords;
+use slow_client::SlowClient;
+use tail_client::{FilteredTail, TailClient};
+use line::{LineFields, Format};
+pub(crate) use senders::STREAM_LIMITED_TENANT;
+use senders::{SenderKind, SenderLedger, StreamSender, ReturnedRecord, UNREADABLE};
 
 /// Number of clients that run unfiltered tails.
-const FOLLOWERS: u32 = 2;
+const TAIL_CLIENTS: u32 = 2;
 /// Maximum records per request.
 const RECORDS_MAX: u64 = 12;
 /// Delay before retrying a request.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// One in this many reads covers the whole shard. The others start shortly before the last known end offset, because full reads would
 /// dominate the run time and the final content check covers the earlier records.
-const WHOLE_EVERY: u64 = 8;
+const FULL_READ_EVERY: u64 = 8;
 /// How many records before the last known end offset a partial read starts.
-const READ_AGAIN: u64 = 100;
+const READ_OVERLAP: u64 = 100;
 /// Record timestamps are whole milliseconds, so that some of them collide.
 const MILLISECOND: i64 = 1_000_000;
 
@@ -63,32 +63,32 @@ const MILLISECOND: i64 = 1_000_000;
 pub struct Workload {
     nodes: Vec<Arc<Node>>,
     knobs: Knobs,
-    observed: Arc<Observed>,
+    observed: Arc<Observer>,
     history: Mutex<History>,
-    book: Mutex<Book>,
-    ledger: Mutex<Ledger>,
+    sent_records: Mutex<SentRecords>,
+    ledger: Mutex<SenderLedger>,
     /// Filtered tails.
-    followed: Mutex<Vec<Followed>>,
+    filtered_tails: Mutex<Vec<FilteredTail>>,
     ids: AtomicU64,
     /// Set when fault injection ends. Clients then finish their current operation and stop.
     ending: AtomicBool,
     /// Names of the clients that are still running.
-    open: Mutex<BTreeSet<String>>,
+    running_clients: Mutex<BTreeSet<String>>,
 }
 
 impl Workload {
-    pub fn new(nodes: Vec<Arc<Node>>, knobs: Knobs, observed: Arc<Observed>) -> Arc<Self> {
+    pub fn new(nodes: Vec<Arc<Node>>, knobs: Knobs, observed: Arc<Observer>) -> Arc<Self> {
         Arc::new(Self {
             nodes,
             knobs,
             observed,
             history: Mutex::default(),
-            book: Mutex::default(),
+            sent_records: Mutex::default(),
             ledger: Mutex::default(),
-            followed: Mutex::default(),
+            filtered_tails: Mutex::default(),
             ids: AtomicU64::new(0),
             ending: AtomicBool::new(false),
-            open: Mutex::default(),
+            running_clients: Mutex::default(),
         })
     }
 
@@ -96,21 +96,21 @@ impl Workload {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn followed(&self) -> MutexGuard<'_, Vec<Followed>> {
-        self.followed.lock().unwrap_or_else(PoisonError::into_inner)
+    fn filtered_tails(&self) -> MutexGuard<'_, Vec<FilteredTail>> {
+        self.filtered_tails.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Locks the registry of sent records. The guard must not be held across an await.
-    fn book(&self) -> MutexGuard<'_, Book> {
-        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+    fn sent_records(&self) -> MutexGuard<'_, SentRecords> {
+        self.sent_records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn ledger(&self) -> MutexGuard<'_, Ledger> {
+    fn ledger(&self) -> MutexGuard<'_, SenderLedger> {
         self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Checks the stream protocol senders' acknowledgements against the final shard contents.
-    pub fn check_senders(&self, content: &BTreeMap<ShardId, Vec<Held>>) {
+    pub fn check_senders(&self, content: &BTreeMap<ShardId, Vec<StoredRecord>>) {
         // The history reports a shard that could not be read.
         if content.len() == self.knobs.shards as usize {
             let violations = self.ledger().check(content.values().flatten().map(|held| held.id));
@@ -124,38 +124,38 @@ impl Workload {
     }
 
     /// Starts all clients, each with its own random stream. The LogQL clients use `asking`, so disabling them does not change the others.
-    pub(crate) fn start(self: &Arc<Self>, seed: u64, asking: Dice, mut bearing: Dice, mut sending: Dice) {
-        let mut seeds = Draws::new(seed);
+    pub(crate) fn start(self: &Arc<Self>, seed: u64, asking: SimRng, mut slow_client_rng: SimRng, mut sender_rng: SimRng) {
+        let mut seeds = SeededRng::new(seed);
         for client in 0..u64::from(self.knobs.clients) {
-            let (workload, draws) = (Arc::clone(self), Draws::new(seeds.draw()));
-            self.client(format!("writer {client}"), async move { Writer { workload, draws, client }.run().await });
+            let (workload, rng) = (Arc::clone(self), SeededRng::new(seeds.next_u64()));
+            self.client(format!("writer {client}"), async move { Writer { workload, rng, client }.run().await });
         }
-        let (workload, draws) = (Arc::clone(self), Draws::new(seeds.draw()));
-        let reader = Reader { workload, draws, reads: 0, ends: BTreeMap::new() };
+        let (workload, rng) = (Arc::clone(self), SeededRng::new(seeds.next_u64()));
+        let reader = Reader { workload, rng, reads: 0, ends: BTreeMap::new() };
         self.client("reader".to_owned(), reader.run());
-        for follower in 0..FOLLOWERS {
-            let (workload, draws) = (Arc::clone(self), Draws::new(seeds.draw()));
+        for follower in 0..TAIL_CLIENTS {
+            let (workload, rng) = (Arc::clone(self), SeededRng::new(seeds.next_u64()));
             self.client(
                 format!("follower {follower}"),
-                async move { Follower::new(workload, draws, None).run().await },
+                async move { TailClient::new(workload, rng, None).run().await },
             );
         }
         if let Some(knobs) = self.knobs.burden.clone() {
             let workload = Arc::clone(self);
-            self.client("burden".to_owned(), async move { Burdener::new(workload, knobs).run(&mut bearing).await });
+            self.client("burden".to_owned(), async move { SlowClient::new(workload, knobs).run(&mut slow_client_rng).await });
         }
         if let Some(knobs) = self.knobs.senders {
-            for kind in Kind::ALL {
-                let sender = Sender::new(Arc::clone(self), kind, Dice::new(sending.draw(), kind.name()));
+            for kind in SenderKind::ALL {
+                let sender = StreamSender::new(Arc::clone(self), kind, SimRng::new(sender_rng.next_u64(), kind.name()));
                 self.client(format!("sender {}", kind.name()), sender.run(knobs));
             }
         }
         if let Some(knobs) = self.knobs.asking.clone() {
-            let (mut sifting, mut dice) = asking.split();
-            let (workload, draws) = (Arc::clone(self), Draws::new(sifting.draw()));
-            self.client("sifter".to_owned(), async move { Follower::new(workload, draws, Some(sifting)).run().await });
+            let (mut filter_rng, mut dice) = asking.split();
+            let (workload, rng) = (Arc::clone(self), SeededRng::new(filter_rng.next_u64()));
+            self.client("sifter".to_owned(), async move { TailClient::new(workload, rng, Some(filter_rng)).run().await });
             let workload = Arc::clone(self);
-            self.client("asker".to_owned(), async move { Asker::new(workload, knobs).run(&mut dice).await });
+            self.client("asker".to_owned(), async move { QueryClient::new(workload, knobs).run(&mut dice).await });
         }
     }
 
@@ -169,7 +169,7 @@ impl Workload {
     }
 
     fn clients(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running_clients.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Tells the clients to stop after their current operation.
@@ -182,27 +182,27 @@ impl Workload {
     }
 
     /// Returns the name of a client that is still running, if any.
-    pub fn waiting(&self) -> Option<String> {
+    pub fn running_client(&self) -> Option<String> {
         self.clients().first().cloned()
     }
 
     /// Returns a random node that has been started. It may be down or not be a member.
-    fn any_node(&self, draws: &mut Draws) -> Arc<Node> {
+    fn any_node(&self, rng: &mut SeededRng) -> Arc<Node> {
         let on = self.nodes_on();
-        let at = usize::try_from(draws.below(on.len() as u64)).expect("few nodes");
+        let at = usize::try_from(rng.below(on.len() as u64)).expect("few nodes");
         Arc::clone(&on[at])
     }
 
     fn nodes_on(&self) -> Vec<Arc<Node>> {
-        self.nodes.iter().filter(|node| node.fate() != Fate::Off).cloned().collect()
+        self.nodes.iter().filter(|node| node.desired_state() != DesiredState::Off).cloned().collect()
     }
 
-    fn pause(&self, draws: &mut Draws) -> Duration {
-        Duration::from_millis(draws.below(2 * self.knobs.pause_ms) + 1)
+    fn pause(&self, rng: &mut SeededRng) -> Duration {
+        Duration::from_millis(rng.below(2 * self.knobs.pause_ms) + 1)
     }
 
     /// Returns the id and digest of a returned line. Reports a violation if the line was never sent.
-    pub fn judge_line(&self, line: &str) -> Option<(u64, u64)> {
+    pub fn check_line(&self, line: &str) -> Option<(u64, u64)> {
         match line::id(line) {
             Some(id) => Some((id, xxh3_64(line.as_bytes()))),
             None => {
@@ -219,11 +219,11 @@ struct Push {
     kind: &'static str,
     key: Option<String>,
     body: Bytes,
-    sent: Vec<Sent>,
+    sent: Vec<SentRecord>,
 }
 
 /// A generated record.
-struct Made {
+struct GeneratedRecord {
     stream: u64,
     trace: Option<&'static str>,
     record: Record,
@@ -231,19 +231,19 @@ struct Made {
 
 struct Writer {
     workload: Arc<Workload>,
-    draws: Draws,
+    rng: SeededRng,
     client: u64,
 }
 
 impl Writer {
-    fn dialect(&self) -> Option<Dialect> {
+    fn protocol(&self) -> Option<WireProtocol> {
         self.workload.knobs.dialects.get(usize::try_from(self.client).ok()?).copied()
     }
 
     async fn run(mut self) {
         while !self.workload.is_ending() {
             self.push().await;
-            sleep(self.workload.pause(&mut self.draws)).await;
+            sleep(self.workload.pause(&mut self.rng)).await;
         }
         // Writes must work again after healing, so this last request must succeed.
         self.push().await;
@@ -254,42 +254,42 @@ impl Writer {
         let push = self.request();
         let workload = Arc::clone(&self.workload);
         let call = workload.history().begin_append(self.client, push.sent.clone());
-        let patience = 1 + self.draws.below(20);
+        let attempts_max = 1 + self.rng.below(20);
         let mut attempts = 0;
         let outcome = loop {
             match self.attempt(&push).await {
-                Some(Answer { status, .. }) if status.is_success() => break Outcome::Stored,
+                Some(HttpResponse { status, .. }) if status.is_success() => break AppendResult::Stored,
                 // Real clients drop data that is rejected permanently.
-                Some(Answer { status: StatusCode::BAD_REQUEST, body, .. }) => {
+                Some(HttpResponse { status: StatusCode::BAD_REQUEST, body, .. }) => {
                     let why = String::from_utf8_lossy(&body);
                     workload.observed.violation(format_args!(
                         "refused: a valid record of client {} was rejected: {why}",
                         self.client
                     ));
-                    break Outcome::Maybe;
+                    break AppendResult::Maybe;
                 }
                 // Some of the records may have been stored.
-                Some(Answer { status: StatusCode::UNPROCESSABLE_ENTITY, .. }) => break Outcome::Maybe,
+                Some(HttpResponse { status: StatusCode::UNPROCESSABLE_ENTITY, .. }) => break AppendResult::Maybe,
                 Some(_) | None => workload.observed.saw("append refused or unanswered"),
             }
             attempts += 1;
             // Syslog has no idempotency key, so a retry would store duplicates.
-            if attempts >= patience && !workload.is_ending() || self.dialect() == Some(Dialect::Syslog) {
-                break Outcome::Maybe;
+            if attempts >= attempts_max && !workload.is_ending() || self.protocol() == Some(WireProtocol::Syslog) {
+                break AppendResult::Maybe;
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
         };
         workload.history().end_append(call, outcome);
-        if outcome == Outcome::Stored {
-            push.sent.iter().for_each(|sent| workload.book().stored(sent.id));
+        if outcome == AppendResult::Stored {
+            push.sent.iter().for_each(|sent| workload.sent_records().stored(sent.id));
         }
         workload.observed.trace.line(format_args!("client {} {call} {outcome:?}", self.client));
     }
 
-    async fn attempt(&mut self, push: &Push) -> Option<Answer> {
-        let node = self.workload.any_node(&mut self.draws);
-        if let Some(dialect) = self.dialect() {
-            return dialects::send(dialect, &node, push.body.clone()).await;
+    async fn attempt(&mut self, push: &Push) -> Option<HttpResponse> {
+        let node = self.workload.any_node(&mut self.rng);
+        if let Some(dialect) = self.protocol() {
+            return protocols::send(dialect, &node, push.body.clone()).await;
         }
         let mut headers = vec![("content-type", push.kind)];
         if let Some(key) = &push.key {
@@ -299,57 +299,57 @@ impl Writer {
     }
 
     fn request(&mut self) -> Push {
-        let count = 1 + self.draws.below(RECORDS_MAX);
-        let room = self.workload.knobs.request_bytes / usize::try_from(count).expect("few records");
+        let count = 1 + self.rng.below(RECORDS_MAX);
+        let line_bytes = self.workload.knobs.request_bytes / usize::try_from(count).expect("few records");
         let first = self.workload.ids.fetch_add(count, Ordering::Relaxed);
         let now = self.workload.now();
-        let made: Vec<Made> = (first..first + count).map(|id| self.make(id, now, room)).collect();
+        let generated: Vec<GeneratedRecord> = (first..first + count).map(|id| self.make(id, now, line_bytes)).collect();
         let streams = u64::from(self.workload.knobs.streams);
-        let sent = |made: &Made| Sent {
-            id: made.record.place.1,
-            digest: xxh3_64(made.record.line.as_bytes()),
-            stream: self.client * streams + made.stream,
+        let sent = |generated: &GeneratedRecord| SentRecord {
+            id: generated.record.position.1,
+            digest: xxh3_64(generated.record.line.as_bytes()),
+            stream: self.client * streams + generated.stream,
             shard: None,
         };
-        let sent = made.iter().map(sent).collect();
-        let key = (self.draws.below(2) == 0).then(|| format!("request-{first}"));
-        let (uri, kind, body) = if self.draws.below(2) == 0 {
-            ("/loki/api/v1/push", "application/json", loki(&made))
+        let sent = generated.iter().map(sent).collect();
+        let key = (self.rng.below(2) == 0).then(|| format!("request-{first}"));
+        let (uri, kind, body) = if self.rng.below(2) == 0 {
+            ("/loki/api/v1/push", "application/json", loki(&generated))
         } else {
-            ("/api/v1/records", "application/x-ndjson", ndjson(&made))
+            ("/api/v1/records", "application/x-ndjson", ndjson(&generated))
         };
-        let body = self.dialect().map_or(body, |dialect| dialects::body(dialect, &made));
-        made.into_iter().for_each(|made| self.workload.book().sent(made.record));
+        let body = self.protocol().map_or(body, |dialect| protocols::body(dialect, &generated));
+        generated.into_iter().for_each(|generated| self.workload.sent_records().sent(generated.record));
         Push { uri, kind, key, body, sent }
     }
 
-    fn make(&mut self, id: u64, now: i64, room: usize) -> Made {
-        let words = self.filler(room);
-        let time = now - i64::try_from(self.draws.below(4_000_000_000)).unwrap_or(0);
-        let stream = self.draws.below(u64::from(self.workload.knobs.streams));
-        let fields = Fields::of(id);
+    fn make(&mut self, id: u64, now: i64, line_bytes: usize) -> GeneratedRecord {
+        let words = self.filler(line_bytes);
+        let time = now - i64::try_from(self.rng.below(4_000_000_000)).unwrap_or(0);
+        let stream = self.rng.below(u64::from(self.workload.knobs.streams));
+        let fields = LineFields::of(id);
         let mut record = Record {
             timestamp: time - time % MILLISECOND,
-            place: (0, id),
+            position: (0, id),
             labels: line::labels(self.client, stream),
             metadata: fields.metadata(),
             line: line::write(id, self.client, Format::of(self.client, stream), &words),
         };
-        if let Some(dialect) = self.dialect() {
-            dialects::complete(dialect, &mut record);
+        if let Some(dialect) = self.protocol() {
+            protocols::add_protocol_fields(dialect, &mut record);
         }
-        Made { stream, trace: fields.trace, record }
+        GeneratedRecord { stream, trace: fields.trace, record }
     }
 
-    fn filler(&mut self, room: usize) -> String {
+    fn filler(&mut self, line_bytes: usize) -> String {
         const WORDS: [&str; 8] =
             ["connect", "timeout", "GET /api/v1/items", "status=200", "user", "retry", "closed", "db"];
         let mut text = String::new();
-        while text.len() < room {
-            let word = usize::try_from(self.draws.below(16)).expect("small");
+        while text.len() < line_bytes {
+            let word = usize::try_from(self.rng.below(16)).expect("small");
             match WORDS.get(word) {
                 Some(word) => text.push_str(word),
-                None => text.push_str(&self.draws.draw().to_string()),
+                None => text.push_str(&self.rng.next_u64().to_string()),
             }
             text.push(' ');
         }
@@ -357,9 +357,9 @@ impl Writer {
     }
 }
 
-fn loki(made: &[Made]) -> Bytes {
+fn loki(generated: &[GeneratedRecord]) -> Bytes {
     let mut streams: BTreeMap<u64, (&Record, Vec<Value>)> = BTreeMap::new();
-    for Made { stream, trace, record } in made {
+    for GeneratedRecord { stream, trace, record } in generated {
         let (time, line) = (record.timestamp.to_string(), &record.line);
         let value = match trace {
             Some(trace) => json!([time, line, { "trace": trace }]),
@@ -372,9 +372,9 @@ fn loki(made: &[Made]) -> Bytes {
     json!({"streams": streams}).to_string().into()
 }
 
-fn ndjson(made: &[Made]) -> Bytes {
+fn ndjson(generated: &[GeneratedRecord]) -> Bytes {
     let mut body = String::new();
-    for Made { trace, record, .. } in made {
+    for GeneratedRecord { trace, record, .. } in generated {
         let mut written = json!({"timestamp": record.timestamp, "line": record.line, "labels": record.labels});
         if let Some(trace) = trace {
             written["trace"] = json!(trace);
@@ -388,7 +388,7 @@ fn ndjson(made: &[Made]) -> Bytes {
 /// A client that reads by offset, searches and counts.
 struct Reader {
     workload: Arc<Workload>,
-    draws: Draws,
+    rng: SeededRng,
     /// Number of reads by offset so far.
     reads: u64,
     /// The end offset of each shard at its last read.
@@ -398,29 +398,29 @@ struct Reader {
 impl Reader {
     async fn run(mut self) {
         while !self.workload.is_ending() {
-            match self.draws.below(4) {
+            match self.rng.below(4) {
                 0 => self.read().await,
                 1 => self.read_locally().await,
                 2 => self.search().await,
                 _ => self.count().await,
             }
-            sleep(self.workload.pause(&mut self.draws)).await;
+            sleep(self.workload.pause(&mut self.rng)).await;
         }
     }
 
     fn shard(&mut self) -> ShardId {
-        ShardId(u32::try_from(self.draws.below(u64::from(self.workload.knobs.shards))).expect("few shards"))
+        ShardId(u32::try_from(self.rng.below(u64::from(self.workload.knobs.shards))).expect("few shards"))
     }
 
     /// Returns the start offset for the next read of a shard.
     fn from(&mut self, shard: ShardId) -> u64 {
         self.reads += 1;
-        let end = self.ends.get(&shard).filter(|_| !self.reads.is_multiple_of(WHOLE_EVERY));
-        end.map_or(0, |end| end.saturating_sub(READ_AGAIN))
+        let end = self.ends.get(&shard).filter(|_| !self.reads.is_multiple_of(FULL_READ_EVERY));
+        end.map_or(0, |end| end.saturating_sub(READ_OVERLAP))
     }
 
     async fn read(&mut self) {
-        let (node, shard) = (self.workload.any_node(&mut self.draws), self.shard());
+        let (node, shard) = (self.workload.any_node(&mut self.rng), self.shard());
         let from = self.from(shard);
         let call = self.workload.history().begin_read(node.id, shard, Offset(from));
         if let Some((ids, end)) = self.workload.records(&node, shard, "leader", from).await {
@@ -432,7 +432,7 @@ impl Reader {
     }
 
     async fn read_locally(&mut self) {
-        let (node, shard) = (self.workload.any_node(&mut self.draws), self.shard());
+        let (node, shard) = (self.workload.any_node(&mut self.rng), self.shard());
         let from = self.from(shard);
         if let Some((ids, _)) = self.workload.records(&node, shard, "local", from).await {
             let ids = ids.iter().map(|(_, id, _)| *id).collect();
@@ -445,23 +445,23 @@ impl Reader {
         if sent == 0 {
             return;
         }
-        let id = self.draws.below(sent);
-        let node = self.workload.any_node(&mut self.draws);
+        let id = self.rng.below(sent);
+        let node = self.workload.any_node(&mut self.rng);
         let query = escape(&format!("{{app=\"sim\"}} {}", line::filter(id)));
         let uri = format!("/loki/api/v1/query_range?query={query}&{}&limit=100", range());
         let call = self.workload.history().begin_search(id);
         let Some(answer) = get(&node, &uri).await.filter(|answer| answer.status.is_success()) else { return };
         if let Some(found) = streams_of(&answer.body) {
             for line in &found {
-                self.workload.judge_line(line);
+                self.workload.check_line(line);
             }
             self.workload.history().end_search(call, found.len() as u64);
         }
     }
 
     async fn count(&mut self) {
-        let client = self.draws.below(u64::from(self.workload.knobs.clients));
-        let node = self.workload.any_node(&mut self.draws);
+        let client = self.rng.below(u64::from(self.workload.knobs.clients));
+        let node = self.workload.any_node(&mut self.rng);
         let query = escape(&format!("sum(count_over_time({{app=\"sim\", client=\"{client}\"}}[2h]))"));
         let uri = format!("/loki/api/v1/query?query={query}&time={}", EPOCH + RANGE);
         let call = self.workload.history().begin_count(client);
@@ -474,19 +474,19 @@ impl Reader {
 
 /// The checked fields of a record in a read-by-offset response.
 #[derive(Deserialize)]
-struct ByOffset<'a> {
+struct OffsetRecord<'a> {
     offset: u64,
     timestamp: i64,
     tenant: &'a str,
     #[serde(default)]
-    metadata: Marks,
+    metadata: OriginalTimestamps,
     #[serde(borrow)]
     line: Cow<'a, str>,
 }
 
 /// Metadata fields that preserve a timestamp that the node replaced.
 #[derive(Default, Deserialize)]
-struct Marks {
+struct OriginalTimestamps {
     original_timestamp: Option<String>,
     /// GELF keeps an unparsable timestamp under its original field name.
     timestamp: Option<String>,
@@ -543,7 +543,7 @@ impl Workload {
         let text = String::from_utf8_lossy(body);
         let mut records = Vec::new();
         for line in text.lines().filter(|line| !line.is_empty()) {
-            let Ok(ByOffset { offset, timestamp, tenant, metadata, line }) = serde_json::from_str(line) else {
+            let Ok(OffsetRecord { offset, timestamp, tenant, metadata, line }) = serde_json::from_str(line) else {
                 self.observed.violation(format_args!("offsets: {line:?} is not a valid record"));
                 break;
             };
@@ -552,14 +552,14 @@ impl Workload {
                 self.observed.violation(format_args!("offsets: got offset {offset}, expected {expected}"));
             }
             if tenant == SINGLE_TENANT {
-                records.extend(self.judge_line(&line).map(|(id, digest)| (offset, id, digest)));
+                records.extend(self.check_line(&line).map(|(id, digest)| (offset, id, digest)));
                 continue;
             }
             let has_original = metadata.original_timestamp.is_some() || metadata.timestamp.is_some();
             if metadata.original_timestamp.is_some_and(|original| original != UNREADABLE) {
                 self.observed.saw("time far ahead replaced");
             }
-            let shown = Shown { shard, offset: Offset(offset), timestamp, line: &line, has_original };
+            let shown = ReturnedRecord { shard, offset: Offset(offset), timestamp, line: &line, has_original };
             match self.ledger().identify(shown) {
                 // The id already identifies the line. Use the timestamp as the digest, because replicas must agree on one that a node
                 // assigned.

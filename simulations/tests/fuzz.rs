@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::thread;
 
-use millpond_simulations::fuzz::{Fuzzer, THREAD, Target, Tried};
+use millpond_simulations::fuzz::{Fuzzer, THREAD, FuzzTarget, InputResult};
 
 /// Runs the first inputs of a target on a dedicated thread, and returns the results.
-fn tried(target: Target, inputs: u64) -> Vec<Tried> {
+fn run_inputs(target: FuzzTarget, inputs: u64) -> Vec<InputResult> {
     let run = move || {
         let mut fuzzer = Fuzzer::new(target, Vec::new());
         let one = |number| {
@@ -17,80 +17,80 @@ fn tried(target: Target, inputs: u64) -> Vec<Tried> {
     };
     let fuzzing =
         thread::Builder::new().name(THREAD.to_owned()).stack_size(8 << 20).spawn(run).expect("the fuzz thread starts");
-    fuzzing.join().unwrap_or_else(|said| {
-        panic!("{}", said.downcast_ref::<String>().map_or("panic without a message", String::as_str))
+    fuzzing.join().unwrap_or_else(|payload| {
+        panic!("{}", payload.downcast_ref::<String>().map_or("panic without a message", String::as_str))
     })
 }
 
 /// Runs the first inputs. At least `percent` percent must be accepted, covering at least `kinds` kinds of input.
-fn holds(target: Target, inputs: u64, percent: usize, kinds: usize) {
-    let tried = tried(target, inputs);
+fn assert_target_passes(target: FuzzTarget, inputs: u64, percent: usize, kinds: usize) {
+    let run_inputs = run_inputs(target, inputs);
     let mut taken: BTreeMap<&str, usize> = BTreeMap::new();
-    for one in &tried {
-        *taken.entry(one.kind).or_default() += usize::from(one.taken);
+    for one in &run_inputs {
+        *taken.entry(one.kind).or_default() += usize::from(one.accepted);
     }
     let total: usize = taken.values().sum();
-    assert!(total * 100 >= tried.len() * percent, "only {total} of {} inputs were accepted: {taken:?}", tried.len());
+    assert!(total * 100 >= run_inputs.len() * percent, "only {total} of {} inputs were accepted: {taken:?}", run_inputs.len());
     let of_kinds = taken.values().filter(|count| **count > 0).count();
     assert!(of_kinds >= kinds, "only {of_kinds} kinds of input were accepted: {taken:?}");
 }
 
 #[test]
 fn queries_round_trip_and_error_positions_are_valid() {
-    holds(Target::Parser, 1_500, 20, 4);
+    assert_target_passes(FuzzTarget::Parser, 1_500, 20, 4);
 }
 
 #[test]
 fn query_results_do_not_depend_on_storage_layout() {
-    holds(Target::Evaluator, 300, 30, 6);
+    assert_target_passes(FuzzTarget::Evaluator, 300, 30, 6);
 }
 
 #[test]
 fn push_bodies_are_stored_unchanged_or_rejected() {
-    holds(Target::Push, 1_500, 10, 5);
+    assert_target_passes(FuzzTarget::Push, 1_500, 10, 5);
 }
 
 #[test]
 fn query_parameters_round_trip_or_are_rejected() {
-    holds(Target::Params, 400, 20, 4);
+    assert_target_passes(FuzzTarget::Params, 400, 20, 4);
 }
 
 #[test]
 fn peer_messages_round_trip_or_are_rejected() {
-    holds(Target::Frames, 800, 10, 12);
+    assert_target_passes(FuzzTarget::Frames, 800, 10, 12);
 }
 
 #[test]
 fn corrupted_files_are_rejected_or_read_unchanged() {
-    holds(Target::Disk, 800, 10, 10);
+    assert_target_passes(FuzzTarget::Disk, 800, 10, 10);
 }
 
 #[test]
 fn corrupted_blocks_are_rejected_or_round_trip() {
-    holds(Target::Blocks, 800, 10, 5);
+    assert_target_passes(FuzzTarget::Blocks, 800, 10, 5);
 }
 
 #[test]
 fn batch_searches_match_per_record_filtering() {
-    holds(Target::Scan, 1_500, 80, 4);
+    assert_target_passes(FuzzTarget::Scan, 1_500, 80, 4);
 }
 
 #[test]
 fn file_parsing_ignores_chunk_boundaries_and_keeps_all_fields() {
-    holds(Target::Reader, 1_500, 50, 6);
+    assert_target_passes(FuzzTarget::Reader, 1_500, 50, 6);
 }
 
 #[test]
 fn every_protocol_round_trips_or_is_rejected() {
-    Target::ALL
+    FuzzTarget::ALL
         .into_iter()
-        .filter(|target| matches!(target, Target::Protocol(..)))
-        .for_each(|target| holds(target, 1_500, 10, 2));
+        .filter(|target| matches!(target, FuzzTarget::Protocol(..)))
+        .for_each(|target| assert_target_passes(target, 1_500, 10, 2));
 }
 
 #[test]
 fn fuzz_inputs_are_deterministic() {
-    for target in Target::ALL {
-        assert_eq!(tried(target, 40), tried(target, 40), "{}", target.name());
+    for target in FuzzTarget::ALL {
+        assert_eq!(run_inputs(target, 40), run_inputs(target, 40), "{}", target.name());
     }
 }

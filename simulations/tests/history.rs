@@ -11,8 +11,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use millpond::id::{NodeId, Offset, ShardId};
-use millpond::storage::lossy::Draws;
-use millpond_simulations::history::{Event, Held, History, Outcome, Sent, check};
+use millpond::storage::lossy::SeededRng;
+use millpond_simulations::history::{Event, StoredRecord, History, AppendResult, SentRecord, check};
 use todc_utils::{Action, Specification, WGLChecker};
 
 const SHARD: ShardId = ShardId(0);
@@ -29,7 +29,7 @@ const CASES: u64 = 30_000;
 /// A call and its response.
 #[derive(Clone, Debug)]
 enum Operation {
-    Append { ids: Vec<u64>, outcome: Outcome },
+    Append { ids: Vec<u64>, outcome: AppendResult },
     Read { from: usize, ids: Vec<u64>, end: usize },
     Local { from: usize, ids: Vec<u64> },
     Shown { offset: usize, id: u64 },
@@ -45,7 +45,7 @@ enum Edge {
 
 /// A small history: the calls, their start and end events in order, and the shard's final content.
 #[derive(Clone, Debug, Default)]
-struct Small {
+struct SmallHistory {
     operations: Vec<Operation>,
     edges: Vec<(usize, Edge)>,
     content: Vec<u64>,
@@ -53,52 +53,52 @@ struct Small {
 
 /// A call in progress.
 #[derive(Debug)]
-struct Flight {
+struct PendingCall {
     operation: usize,
     /// The records that an append has yet to store.
     left: VecDeque<u64>,
     /// Whether a read, search or count has yet to observe the shard.
-    blind: bool,
+    must_observe: bool,
 }
 
 /// A model of a correct shard and its clients.
 struct Model<'a> {
-    draws: &'a mut Draws,
+    rng: &'a mut SeededRng,
     counts: bool,
-    small: Small,
+    small: SmallHistory,
     sent: u64,
-    flights: [Option<Flight>; PROCESSES as usize],
+    pending_calls: [Option<PendingCall>; PROCESSES as usize],
     /// Records of abandoned appends, which may still be stored.
     late: VecDeque<u64>,
 }
 
-impl Small {
+impl SmallHistory {
     /// Generates a linearizable history.
-    fn draw(draws: &mut Draws, counts: bool) -> Self {
+    fn generate(rng: &mut SeededRng, counts: bool) -> Self {
         let mut model = Model {
-            draws,
+            rng,
             counts,
             small: Self::default(),
             sent: 0,
-            flights: [None, None, None],
+            pending_calls: [None, None, None],
             late: VecDeque::new(),
         };
-        let operations = OPERATIONS_MIN + model.draws.below(OPERATIONS_MAX - OPERATIONS_MIN + 1);
-        while (model.small.operations.len() as u64) < operations || model.flights.iter().any(Option::is_some) {
-            model.turn(operations as usize);
+        let operations = OPERATIONS_MIN + model.rng.below(OPERATIONS_MAX - OPERATIONS_MIN + 1);
+        while (model.small.operations.len() as u64) < operations || model.pending_calls.iter().any(Option::is_some) {
+            model.step(operations as usize);
         }
         model.small
     }
 
     /// Applies one random mutation. The result may still be linearizable.
-    fn spoil(&mut self, draws: &mut Draws) {
-        match draws.below(7) {
-            0 => self.spoil_content(draws),
-            1 => self.exchange(draws),
-            2..=3 => self.move_edge(draws),
+    fn mutate(&mut self, rng: &mut SeededRng) {
+        match rng.below(7) {
+            0 => self.mutate_content(rng),
+            1 => self.swap_records(rng),
+            2..=3 => self.move_edge(rng),
             4..=5 => {
-                let at = pick(draws, self.operations.len());
-                self.operations[at].spoil(draws, &self.content);
+                let at = pick(rng, self.operations.len());
+                self.operations[at].mutate(rng, &self.content);
             }
             _ => {
                 if let Some(last) = self.edges.iter().rposition(|(_, edge)| *edge == Edge::End) {
@@ -108,10 +108,10 @@ impl Small {
         }
     }
 
-    fn spoil_content(&mut self, draws: &mut Draws) {
+    fn mutate_content(&mut self, rng: &mut SeededRng) {
         let length = self.content.len();
-        let (one, other) = (pick(draws, length), pick(draws, length));
-        match draws.below(4) {
+        let (one, other) = (pick(rng, length), pick(rng, length));
+        match rng.below(4) {
             _ if length == 0 => self.content.push(UNSENT),
             0 => self.content.swap(one, other),
             1 => drop(self.content.remove(one)),
@@ -121,12 +121,12 @@ impl Small {
     }
 
     /// Swaps two records, both in the content and in every response.
-    fn exchange(&mut self, draws: &mut Draws) {
+    fn swap_records(&mut self, rng: &mut SeededRng) {
         let length = self.content.len();
         if length < 2 {
             return;
         }
-        let at = pick(draws, length - 1);
+        let at = pick(rng, length - 1);
         let (one, other) = (self.content[at], self.content[at + 1]);
         let swap = |id: &mut u64| {
             *id = if *id == one {
@@ -148,9 +148,9 @@ impl Small {
     }
 
     /// Moves a start or end event past its neighbours, keeping each call's start before its end.
-    fn move_edge(&mut self, draws: &mut Draws) {
-        let mut at = pick(draws, self.edges.len());
-        for _ in 0..=draws.below(4) {
+    fn move_edge(&mut self, rng: &mut SeededRng) {
+        let mut at = pick(rng, self.edges.len());
+        for _ in 0..=rng.below(4) {
             if at + 1 < self.edges.len() && self.edges[at].0 != self.edges[at + 1].0 {
                 self.edges.swap(at, at + 1);
                 at += 1;
@@ -160,35 +160,35 @@ impl Small {
 }
 
 impl Operation {
-    fn spoil(&mut self, draws: &mut Draws, content: &[u64]) {
+    fn mutate(&mut self, rng: &mut SeededRng, content: &[u64]) {
         match self {
             Self::Append { outcome, .. } => {
-                *outcome = [Outcome::Stored, Outcome::Maybe, Outcome::Refused][pick(draws, 3)];
+                *outcome = [AppendResult::Stored, AppendResult::Maybe, AppendResult::Refused][pick(rng, 3)];
             }
-            Self::Read { from, ids, end } => match draws.below(4) {
-                0 => *end = pick(draws, content.len() + 2),
+            Self::Read { from, ids, end } => match rng.below(4) {
+                0 => *end = pick(rng, content.len() + 2),
                 1 => {
-                    *end = pick(draws, content.len() + 1);
+                    *end = pick(rng, content.len() + 1);
                     *ids = content.get(*from..*end).unwrap_or_default().to_vec();
                 }
-                2 => *from = pick(draws, content.len() + 1),
-                _ => spoil_ids(draws, ids),
+                2 => *from = pick(rng, content.len() + 1),
+                _ => mutate_ids(rng, ids),
             },
-            Self::Local { from, ids } => match draws.below(3) {
-                0 => *from = pick(draws, content.len() + 1),
+            Self::Local { from, ids } => match rng.below(3) {
+                0 => *from = pick(rng, content.len() + 1),
                 1 => *ids = content.get(*from..).unwrap_or_default().to_vec(),
-                _ => spoil_ids(draws, ids),
+                _ => mutate_ids(rng, ids),
             },
-            Self::Shown { offset, .. } => *offset = pick(draws, content.len() + 1),
-            Self::Search { found, .. } => *found = draws.below(3),
-            Self::Count { count, .. } => *count = draws.below(4),
+            Self::Shown { offset, .. } => *offset = pick(rng, content.len() + 1),
+            Self::Search { found, .. } => *found = rng.below(3),
+            Self::Count { count, .. } => *count = rng.below(4),
         }
     }
 }
 
-fn spoil_ids(draws: &mut Draws, ids: &mut Vec<u64>) {
-    let (one, other) = (pick(draws, ids.len()), pick(draws, ids.len()));
-    match draws.below(3) {
+fn mutate_ids(rng: &mut SeededRng, ids: &mut Vec<u64>) {
+    let (one, other) = (pick(rng, ids.len()), pick(rng, ids.len()));
+    match rng.below(3) {
         _ if ids.is_empty() => ids.push(UNSENT),
         0 => ids.swap(one, other),
         1 => drop(ids.remove(one)),
@@ -196,56 +196,56 @@ fn spoil_ids(draws: &mut Draws, ids: &mut Vec<u64>) {
     }
 }
 
-fn pick(draws: &mut Draws, length: usize) -> usize {
-    draws.below(length as u64) as usize
+fn pick(rng: &mut SeededRng, length: usize) -> usize {
+    rng.below(length as u64) as usize
 }
 
 impl Model<'_> {
     /// Advances a random process by one step.
-    fn turn(&mut self, operations: usize) {
-        if self.draws.below(3) == 0
+    fn step(&mut self, operations: usize) {
+        if self.rng.below(3) == 0
             && let Some(id) = self.late.pop_front()
-            && self.draws.below(2) == 0
+            && self.rng.below(2) == 0
         {
             self.small.content.push(id);
         }
-        let process = pick(self.draws, self.flights.len());
-        match self.flights[process].take() {
+        let process = pick(self.rng, self.pending_calls.len());
+        match self.pending_calls[process].take() {
             None if self.small.operations.len() < operations => self.begin(process),
             None => {}
-            Some(flight) => self.flights[process] = self.go_on(flight),
+            Some(flight) => self.pending_calls[process] = self.advance(flight),
         }
     }
 
     fn begin(&mut self, process: usize) {
         let number = self.small.operations.len();
         let length = self.small.content.len();
-        let mut flight = Flight { operation: number, left: VecDeque::new(), blind: true };
-        let operation = match self.draws.below(if self.counts { 13 } else { 11 }) {
+        let mut flight = PendingCall { operation: number, left: VecDeque::new(), must_observe: true };
+        let operation = match self.rng.below(if self.counts { 13 } else { 11 }) {
             0..=4 => {
-                let ids: Vec<u64> = (0..=self.draws.below(2)).map(|_| self.next_id(process)).collect();
-                let refused = self.draws.below(8) == 0;
+                let ids: Vec<u64> = (0..=self.rng.below(2)).map(|_| self.next_id(process)).collect();
+                let refused = self.rng.below(8) == 0;
                 flight.left.extend(ids.iter().filter(|_| !refused));
-                flight.blind = false;
-                Operation::Append { ids, outcome: if refused { Outcome::Refused } else { Outcome::Stored } }
+                flight.must_observe = false;
+                Operation::Append { ids, outcome: if refused { AppendResult::Refused } else { AppendResult::Stored } }
             }
             5..=7 => Operation::Read { from: 0, ids: Vec::new(), end: 0 },
             8 => {
-                let from = pick(self.draws, length + 1);
-                let shown = pick(self.draws, length - from + 1);
+                let from = pick(self.rng, length + 1);
+                let shown = pick(self.rng, length - from + 1);
                 let ids = self.small.content[from..from + shown].to_vec();
                 return self.show(Operation::Local { from, ids });
             }
             9 if length > 0 => {
-                let offset = pick(self.draws, length);
+                let offset = pick(self.rng, length);
                 return self.show(Operation::Shown { offset, id: self.small.content[offset] });
             }
             9..=10 => Operation::Search { id: self.any_id(), found: 0 },
-            _ => Operation::Count { producer: self.draws.below(PROCESSES), count: 0 },
+            _ => Operation::Count { producer: self.rng.below(PROCESSES), count: 0 },
         };
         self.small.operations.push(operation);
         self.small.edges.push((number, Edge::Begin));
-        self.flights[process] = Some(flight);
+        self.pending_calls[process] = Some(flight);
     }
 
     fn next_id(&mut self, process: usize) -> u64 {
@@ -264,7 +264,7 @@ impl Model<'_> {
             | Operation::Count { .. } => None,
         });
         let ids: Vec<u64> = appended.flatten().copied().collect();
-        ids.get(pick(self.draws, ids.len())).copied().unwrap_or_default()
+        ids.get(pick(self.rng, ids.len())).copied().unwrap_or_default()
     }
 
     fn show(&mut self, operation: Operation) {
@@ -273,15 +273,15 @@ impl Model<'_> {
     }
 
     /// Advances a call: stores a record, observes the shard, responds, or gives up.
-    fn go_on(&mut self, mut flight: Flight) -> Option<Flight> {
+    fn advance(&mut self, mut flight: PendingCall) -> Option<PendingCall> {
         let ended = (flight.operation, Edge::End);
-        if self.draws.below(6) == 0 {
+        if self.rng.below(6) == 0 {
             self.late.append(&mut flight.left);
             if let Operation::Append { outcome, .. } = &mut self.small.operations[flight.operation]
-                && *outcome == Outcome::Stored
+                && *outcome == AppendResult::Stored
             {
-                *outcome = Outcome::Maybe;
-                self.small.edges.extend((self.draws.below(2) == 0).then_some(ended));
+                *outcome = AppendResult::Maybe;
+                self.small.edges.extend((self.rng.below(2) == 0).then_some(ended));
             }
             return None;
         }
@@ -289,23 +289,23 @@ impl Model<'_> {
             self.small.content.push(id);
             return Some(flight);
         }
-        if flight.blind {
-            flight.blind = false;
-            self.look(flight.operation);
+        if flight.must_observe {
+            flight.must_observe = false;
+            self.observe(flight.operation);
             return Some(flight);
         }
         self.small.edges.push(ended);
         None
     }
 
-    fn look(&mut self, number: usize) {
+    fn observe(&mut self, number: usize) {
         let content = &self.small.content;
         match &mut self.small.operations[number] {
             Operation::Read { from, ids, end } => {
                 *end = content.len();
-                *from = pick(self.draws, 2).min(*end);
+                *from = pick(self.rng, 2).min(*end);
                 *ids = content[*from..].to_vec();
-                ids.truncate(ids.len() - pick(self.draws, 2).min(ids.len()));
+                ids.truncate(ids.len() - pick(self.rng, 2).min(ids.len()));
             }
             Operation::Search { id, found } => *found = u64::from(content.contains(id)),
             Operation::Count { producer, count } => *count = produced(content, *producer),
@@ -319,14 +319,14 @@ fn produced(content: &[u64], producer: u64) -> u64 {
 }
 
 /// Returns the violations found by the history checker.
-fn direct(small: &Small) -> Vec<String> {
+fn direct(small: &SmallHistory) -> Vec<String> {
     let mut history = History::default();
     let mut calls: BTreeMap<usize, Event> = BTreeMap::new();
     let at = |offset: &usize| Offset(*offset as u64);
     for (number, edge) in &small.edges {
         match (&small.operations[*number], edge) {
             (Operation::Append { ids, .. }, Edge::Begin) => {
-                let records = ids.iter().map(|id| Sent { id: *id, digest: 0, stream: 1, shard: Some(SHARD) });
+                let records = ids.iter().map(|id| SentRecord { id: *id, digest: 0, stream: 1, shard: Some(SHARD) });
                 let producer = ids[0] / IDS_PER_PRODUCER;
                 calls.insert(*number, history.begin_append(producer, records.collect()));
             }
@@ -346,12 +346,12 @@ fn direct(small: &Small) -> Vec<String> {
             (Operation::Local { from, ids }, _) => history.local_read(NODES[1], SHARD, at(from), ids.clone()),
             (Operation::Shown { offset, id }, _) => {
                 let tail = history.open_tail(BTreeMap::from([(SHARD, at(offset))]));
-                history.tail_showed(tail, SHARD, at(offset), *id);
+                history.record_tail_output(tail, SHARD, at(offset), *id);
             }
         }
     }
-    let held = (0..).zip(&small.content).map(|(offset, id)| Held { offset: Offset(offset), id: *id, digest: 0 });
-    let held: Vec<Held> = held.collect();
+    let held = (0..).zip(&small.content).map(|(offset, id)| StoredRecord { offset: Offset(offset), id: *id, digest: 0 });
+    let held: Vec<StoredRecord> = held.collect();
     for node in NODES {
         history.final_content(node, SHARD, held.clone());
     }
@@ -409,8 +409,8 @@ enum Span {
 fn steps(operation: &Operation, ended: bool, content: &[u64]) -> (Vec<Step>, Span) {
     match operation {
         Operation::Append { ids, outcome } => {
-            let stored = ended && *outcome == Outcome::Stored;
-            let refused = ended && *outcome == Outcome::Refused;
+            let stored = ended && *outcome == AppendResult::Stored;
+            let refused = ended && *outcome == AppendResult::Refused;
             let mut behind = None;
             let known = ids.iter().filter(|id| !refused && (stored || content.contains(id)));
             let steps = known.map(|id| Step::Append { id: *id, behind: behind.replace(*id) });
@@ -436,7 +436,7 @@ fn steps(operation: &Operation, ended: bool, content: &[u64]) -> (Vec<Step>, Spa
 }
 
 /// Returns the verdict of the general checker. Each step is a separate process.
-fn general(small: &Small) -> bool {
+fn general(small: &SmallHistory) -> bool {
     let (mut before, mut during, mut after) = (Vec::new(), Vec::new(), Vec::new());
     let mut processes = 0..;
     for (number, operation) in small.operations.iter().enumerate() {
@@ -472,7 +472,7 @@ fn general(small: &Small) -> bool {
 #[test]
 fn both_checkers_accept_generated_histories() {
     for seed in 0..CASES {
-        let small = Small::draw(&mut Draws::new(seed), true);
+        let small = SmallHistory::generate(&mut SeededRng::new(seed), true);
         assert_eq!(direct(&small), Vec::<String>::new(), "seed {seed}: {small:#?}");
         assert!(general(&small), "seed {seed}: {small:#?}");
     }
@@ -482,10 +482,10 @@ fn both_checkers_accept_generated_histories() {
 fn both_checkers_agree_on_mutated_histories() {
     let (mut sound, mut broken) = (0, BTreeMap::new());
     for seed in 0..CASES {
-        let mut draws = Draws::new(seed);
-        let mut small = Small::draw(&mut draws, false);
-        for _ in 0..=draws.below(2) {
-            small.spoil(&mut draws);
+        let mut rng = SeededRng::new(seed);
+        let mut small = SmallHistory::generate(&mut rng, false);
+        for _ in 0..=rng.below(2) {
+            small.mutate(&mut rng);
         }
         let violations = direct(&small);
         assert_eq!(violations.is_empty(), general(&small), "seed {seed}: {violations:#?} {small:#?}");
@@ -510,9 +510,9 @@ fn both_checkers_agree_on_mutated_histories() {
 fn the_count_check_has_no_false_positives() {
     let (mut broken, mut passed) = (0, 0);
     for seed in 0..CASES {
-        let mut draws = Draws::new(seed);
-        let mut small = Small::draw(&mut draws, true);
-        small.spoil(&mut draws);
+        let mut rng = SeededRng::new(seed);
+        let mut small = SmallHistory::generate(&mut rng, true);
+        small.mutate(&mut rng);
         let violations = direct(&small);
         let sound = general(&small);
         assert!(violations.is_empty() || !sound, "seed {seed}: {violations:#?} {small:#?}");

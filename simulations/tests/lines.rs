@@ -6,13 +6,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::block::l0::Encoder;
-use millpond::block::l1::L1;
+use millpond::block::l0::BatchEncoder;
+use millpond::block::l1::L1Block;
 use millpond::block::rows::{Projection, Rows};
-use millpond::id::{Index, Key, ShardId, Term};
+use millpond::id::{Index, IdempotencyKey, ShardId, Term};
 use millpond::label::Labels;
 use millpond::record::{Record, StreamRecords};
-use millpond::shard::{Applied, Command, SealJob, Shard, ShardError, ShardOptions, SubBatch};
+use millpond::shard::{ShardApplyResult, Command, SealJob, Shard, ShardError, ShardOptions, SubBatch};
 use millpond::storage::disk::Disk;
 use millpond::storage::lossy::LossyDisk;
 use millpond::storage::segment::{Segment, SegmentWriter};
@@ -56,24 +56,24 @@ fn segments(disk: &dyn Disk, lines: &[Line]) -> Vec<Arc<Segment>> {
             }],
         };
         let streams: Vec<StreamRecords> = batch.iter().enumerate().map(|(at, line)| record(at, line)).collect();
-        let batch = Encoder::new().encode("t", &streams);
-        let sub = SubBatch { key: Key(number as u128), body: 0, part: 0, restored: false, streams_max: None, batch };
+        let batch = BatchEncoder::new().encode("t", &streams);
+        let sub = SubBatch { key: IdempotencyKey(number as u128), body: 0, part: 0, restored: false, streams_max: None, batch };
         apply(&mut shard, Command::encode_batch(&[sub]));
         if (number + 1) % BATCHES_PER_SEGMENT == 0 || (number + 1) * LINES_PER_BATCH >= lines.len() {
-            let Applied::Seal(job) = apply(&mut shard, Command::encode_seal(Index(0))) else {
+            let ShardApplyResult::Seal(job) = apply(&mut shard, Command::encode_seal(Index(0))) else {
                 panic!("expected a seal job")
             };
             segments.push(sealed(disk, &job));
-            shard.sealed(job.position().index);
+            shard.release_sealed(job.position().index);
         }
     }
     segments
 }
 
 /// Asserts that the segments contain exactly `lines`, in offset order.
-fn hold(segments: &[Arc<Segment>], lines: &[Line]) {
+fn assert_contents(segments: &[Arc<Segment>], lines: &[Line]) {
     let blocks = segments.iter().flat_map(|segment| (0..segment.blocks().len()).map(|block| segment.read(block)));
-    let read = |block: Bytes| L1::open(block).and_then(|block| block.rows(Projection::ALL)).expect("a block decodes");
+    let read = |block: Bytes| L1Block::open(block).and_then(|block| block.rows(Projection::ALL)).expect("a block decodes");
     let rows: Vec<Rows> = blocks.map(|block| read(block.expect("the block is intact"))).collect();
     let mut found: Vec<(u64, &str, &str)> = Vec::new();
     for rows in &rows {
@@ -103,9 +103,9 @@ fn every_line_round_trips_through_sealing_and_compaction() {
     for lines in [whole, messages].into_iter().filter(|lines| !lines.is_empty()) {
         let disk: Arc<dyn Disk> = Arc::new(LossyDisk::new(1));
         let segments = segments(&*disk, &lines);
-        hold(&segments, &lines);
-        let merged = millpond_actors::machine::merge(&disk, SHARD, &segments).unwrap();
-        hold(std::slice::from_ref(&merged), &lines);
+        assert_contents(&segments, &lines);
+        let merged = millpond_actors::state_machine::compact(&disk, SHARD, &segments).unwrap();
+        assert_contents(std::slice::from_ref(&merged), &lines);
         println!("{} lines: {} segments, compacted to {} bytes", lines.len(), segments.len(), merged.meta().bytes);
     }
 }

@@ -5,11 +5,11 @@ use std::process::Command;
 
 /// Replays a plan from `simulations/plans` in a child process and asserts that it passes.
 #[track_caller]
-fn holds(plan: &str) {
+fn assert_plan_passes(plan: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("plans").join(plan);
     let output = Command::new(env!("CARGO_BIN_EXE_millpond-simulations")).arg("replay").arg(&path).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{}: {said}", path.display());
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{}: {stdout}", path.display());
 }
 
 /// Bug (seed 7): a tail had not opened 30 seconds after the last fault. A shard's response spanned several frames, which were reordered.
@@ -20,7 +20,7 @@ fn holds(plan: &str) {
 /// plan is shrunk from seed 53 with the bug reinjected: one short partition on a link that stays up.
 #[test]
 fn a_lost_response_fails_the_call_before_its_deadline() {
-    holds("lost-answer.json");
+    assert_plan_passes("lost-answer.json");
 }
 
 /// Bug (seed 682): a node answered no queries for a minute after a tail was opened. A tail reads its backlog from several shards
@@ -30,7 +30,7 @@ fn a_lost_response_fails_the_call_before_its_deadline() {
 /// Fix: each shard is read by its own task.
 #[test]
 fn an_unpolled_read_does_not_hold_a_worker_slot() {
-    holds("starved-turn.json");
+    assert_plan_passes("starved-turn.json");
 }
 
 /// Bug (seed 419): a tail never opened, because a lost request went undetected. Frames that had been counted as lost arrived late and were
@@ -39,7 +39,7 @@ fn an_unpolled_read_does_not_hold_a_worker_slot() {
 /// Fix: each heartbeat interval is evaluated exactly once.
 #[test]
 fn late_frames_do_not_hide_a_later_loss() {
-    holds("late-frame.json");
+    assert_plan_passes("late-frame.json");
 }
 
 /// Bug (seed 7): a move was never confirmed although the new replica had caught up. A leader resets its set of active followers at each
@@ -49,7 +49,7 @@ fn late_frames_do_not_hide_a_later_loss() {
 /// Fix: the set is remembered at the quorum check. The same seed also found the bug of `leased-for-nobody.json`.
 #[test]
 fn active_followers_are_reported_right_after_a_quorum_check() {
-    holds("nobody-active.json");
+    assert_plan_passes("nobody-active.json");
 }
 
 /// Bug (seed 3): two nodes transferred a shard's leadership back and forth every second, and its move never finished. The replica being
@@ -58,7 +58,7 @@ fn active_followers_are_reported_right_after_a_quorum_check() {
 /// Fix: a replica that is being removed is never the preferred leader.
 #[test]
 fn leadership_does_not_return_to_a_replica_being_removed() {
-    holds("leader-that-goes.json");
+    assert_plan_passes("leader-that-goes.json");
 }
 
 /// Bug (seed 5): a node could not take a new replica of a shard for two minutes after dropping the previous one, because the old files were
@@ -67,7 +67,7 @@ fn leadership_does_not_return_to_a_replica_being_removed() {
 /// Fix: only transfers that keep sending requests hold the files of a removed replica.
 #[test]
 fn a_finished_transfer_does_not_block_a_new_replica_of_the_same_shard() {
-    holds("leased-for-nobody.json");
+    assert_plan_passes("leased-for-nobody.json");
 }
 
 /// Bug (seed 61): a wiped node stayed empty after its new data directory was accepted. The metadata leader had joined later and was not in
@@ -76,7 +76,7 @@ fn a_finished_transfer_does_not_block_a_new_replica_of_the_same_shard() {
 /// Fix: node addresses come from the cluster membership.
 #[test]
 fn a_joining_node_accepts_a_leader_missing_from_its_cluster_file() {
-    holds("leader-not-configured.json");
+    assert_plan_passes("leader-not-configured.json");
 }
 
 /// Bug (seed 1659): a shard had two surplus replicas, and a live one was being removed. In the same second another of the three was lost
@@ -86,7 +86,7 @@ fn a_joining_node_accepts_a_leader_missing_from_its_cluster_file() {
 /// Fix: a stalled removal also removes the dead replica, and a move is not confirmed unless the remaining replicas respond.
 #[test]
 fn a_removal_stalled_by_a_dead_replica_removes_that_replica_too() {
-    holds("removal-that-stands.json");
+    assert_plan_passes("removal-that-stands.json");
 }
 
 /// Bug (seed 88): a node whose clock was hours behind treated valid syslog timestamps as wrong and replaced them.
@@ -94,7 +94,7 @@ fn a_removal_stalled_by_a_dead_replica_removes_that_replica_too() {
 /// Fix: the clocks of the majority decide, as for every other protocol.
 #[test]
 fn one_wrong_clock_does_not_replace_syslog_timestamps() {
-    holds("syslog-dated-by-one-clock.json");
+    assert_plan_passes("syslog-dated-by-one-clock.json");
 }
 
 /// Bug (seed 97): a non-member blocked a journald upload for a minute, so the sender never tried another node.
@@ -102,7 +102,7 @@ fn one_wrong_clock_does_not_replace_syslog_timestamps() {
 /// Fix: a non-member rejects the upload immediately.
 #[test]
 fn a_non_member_does_not_block_a_sender_that_can_retry() {
-    holds("held-outside.json");
+    assert_plan_passes("held-outside.json");
 }
 
 /// Bug (seed 1660): records were stored twice. The leader's clock was 47 hours ahead and both its peers died, so it timestamped an entry
@@ -111,7 +111,7 @@ fn a_non_member_does_not_block_a_sender_that_can_retry() {
 /// Fix: the last clock readings of unreachable peers still count.
 #[test]
 fn a_leader_that_loses_its_peers_does_not_trust_its_wrong_clock() {
-    holds("leader-alone-with-its-clock.json");
+    assert_plan_passes("leader-alone-with-its-clock.json");
 }
 
 /// Bug in the simulation (seed 1779): the last query failed on one shard, and the memory leak check ran while another node was still
@@ -120,5 +120,5 @@ fn a_leader_that_loses_its_peers_does_not_trust_its_wrong_clock() {
 /// Fix: the check waits for the cancellation to reach all nodes.
 #[test]
 fn the_memory_check_waits_until_a_failed_query_is_cancelled_everywhere() {
-    holds("part-of-a-failed-query.json");
+    assert_plan_passes("part-of-a-failed-query.json");
 }

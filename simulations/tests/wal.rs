@@ -4,7 +4,7 @@ use millpond_simulations::wal;
 
 #[test]
 fn the_wal_keeps_flushed_data_through_crashes_and_bit_flips() {
-    let mut total = wal::Summary::default();
+    let mut total = wal::WalRunSummary::default();
     for seed in 0..50 {
         total += wal::run(seed, wal::STEPS).unwrap_or_else(|error| panic!("seed {seed}: {error:#}"));
     }

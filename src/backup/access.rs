@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::BackupError;
 use super::manifest::read_body;
-use crate::access::{Access, TenantLimits, Token, TokenHash};
+use crate::access::{AccessState, TenantLimits, Token, TokenHash};
 
 /// The tokens and tenant limits of the cluster that was backed up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,8 +48,8 @@ pub struct LimitsPlan {
     pub other_retention: Vec<String>,
 }
 
-impl From<&Access> for AccessEntry {
-    fn from(access: &Access) -> Self {
+impl From<&AccessState> for AccessEntry {
+    fn from(access: &AccessState) -> Self {
         let entry = |(hash, token): (&TokenHash, &Token)| TokenEntry { sha256: *hash, token: token.clone() };
         let mut tokens: Vec<TokenEntry> = access.tokens.iter().map(entry).collect();
         tokens.sort_by(|one, other| one.token.name.cmp(&other.token.name));

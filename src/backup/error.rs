@@ -3,7 +3,7 @@
 use thiserror::Error;
 
 use crate::block::BlockError;
-use crate::class::Class;
+use crate::class::ErrorClass;
 use crate::storage::segment::SegmentError;
 use crate::versioned::VersionedError;
 
@@ -31,12 +31,12 @@ pub enum BackupError {
         source: BlockError,
     },
     #[error("invalid restore request: {0}")]
-    Request(&'static str),
+    InvalidRequest(&'static str),
     #[error("cannot decode a backup message from a peer: {0}")]
     Decode(#[from] rmp_serde::decode::Error),
     /// A peer sent a message with an unsupported version.
     #[error("a backup message has unsupported version {found:?}: run the same version on all nodes")]
-    Message {
+    MessageVersion {
         /// `None` if the message is empty.
         found: Option<u8>,
     },
@@ -45,15 +45,15 @@ pub enum BackupError {
 impl BackupError {
     /// Returns the error class. Retrying never helps with these errors.
     #[must_use]
-    pub const fn class(&self) -> Class {
+    pub const fn class(&self) -> ErrorClass {
         match self {
             Self::Damaged { .. }
             | Self::Version { .. }
             | Self::Segment { .. }
             | Self::Block { .. }
-            | Self::Request(_)
+            | Self::InvalidRequest(_)
             | Self::Decode(_)
-            | Self::Message { .. } => Class::Refuse,
+            | Self::MessageVersion { .. } => ErrorClass::Refuse,
         }
     }
 }
@@ -61,7 +61,7 @@ impl BackupError {
 impl From<VersionedError> for BackupError {
     fn from(error: VersionedError) -> Self {
         match error {
-            VersionedError::Version { found, .. } => Self::Message { found },
+            VersionedError::Version { found, .. } => Self::MessageVersion { found },
             VersionedError::Undecodable(source) => Self::Decode(source),
         }
     }

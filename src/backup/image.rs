@@ -7,7 +7,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{BackupError, SegmentEntry};
-use crate::block::l1::L1;
+use crate::block::l1::L1Block;
 use crate::block::rows::{Projection, Rows};
 use crate::id::ShardId;
 use crate::storage::disk::{Disk, DiskFile, OpenMode};
@@ -35,7 +35,7 @@ impl SegmentImage {
         if xxh3_128(&bytes) != entry.hash {
             return Err(damaged("its hash does not match its name".to_owned()));
         }
-        let segment = Segment::open(&OneFile(bytes), shard, &entry.meta())
+        let segment = Segment::open(&SingleFileDisk(bytes), shard, &entry.meta())
             .map_err(|source| BackupError::Segment { name: name.clone(), source })?;
         Ok(Self { name, digest: entry.digest, segment })
     }
@@ -50,7 +50,7 @@ impl SegmentImage {
         for block in 0..self.segment.blocks().len() {
             let bytes = self.segment.read(block);
             let bytes = bytes.map_err(|source| BackupError::Segment { name: self.name.clone(), source })?;
-            let decoded = L1::open(bytes).and_then(|block| block.rows(Projection::ALL));
+            let decoded = L1Block::open(bytes).and_then(|block| block.rows(Projection::ALL));
             let decoded = decoded.map_err(|source| BackupError::Block { name: self.name.clone(), block, source })?;
             digest = digest.wrapping_add(decoded.digest());
             rows.push(decoded);
@@ -65,13 +65,13 @@ impl SegmentImage {
 
 /// A read-only disk that returns the same file for every path.
 #[derive(Clone, Debug)]
-struct OneFile(Bytes);
+struct SingleFileDisk(Bytes);
 
 fn read_only() -> io::Error {
     io::ErrorKind::ReadOnlyFilesystem.into()
 }
 
-impl Disk for OneFile {
+impl Disk for SingleFileDisk {
     fn open(&self, _: &str, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         if mode == OpenMode::Read { Ok(Arc::new(self.clone())) } else { Err(read_only()) }
     }
@@ -80,7 +80,7 @@ impl Disk for OneFile {
         Ok(Vec::new())
     }
 
-    fn make_folder(&self, _: &str) -> io::Result<()> {
+    fn create_dir(&self, _: &str) -> io::Result<()> {
         Err(read_only())
     }
 
@@ -92,11 +92,11 @@ impl Disk for OneFile {
         Err(read_only())
     }
 
-    fn move_folder(&self, _: &str, _: &str) -> io::Result<()> {
+    fn rename_dir(&self, _: &str, _: &str) -> io::Result<()> {
         Err(read_only())
     }
 
-    fn sync_folder(&self, _: &str) -> io::Result<()> {
+    fn sync_dir(&self, _: &str) -> io::Result<()> {
         Err(read_only())
     }
 
@@ -109,7 +109,7 @@ impl Disk for OneFile {
     }
 }
 
-impl DiskFile for OneFile {
+impl DiskFile for SingleFileDisk {
     fn len(&self) -> io::Result<u64> {
         Ok(self.0.len() as u64)
     }

@@ -44,7 +44,7 @@ const VERSION_1: u64 = 1;
 
 /// The manifest of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Manifest {
+pub struct BackupManifest {
     /// Ids sort by start time.
     pub id: String,
     #[serde(with = "hex")]
@@ -172,18 +172,18 @@ impl ShardEntry {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Head {
+struct ManifestHeader {
     millpond_backup: u64,
     bytes: u64,
     #[serde(with = "hex")]
     xxh3_128: u128,
 }
 
-/// The manifest's second line. Tokens are not part of [`Manifest`], so listing and expiry neither parse nor keep them.
+/// The manifest's second line. Tokens are not part of [`BackupManifest`], so listing and expiry neither parse nor keep them.
 #[derive(Serialize)]
-struct Body<'a> {
+struct ManifestBody<'a> {
     #[serde(flatten)]
-    manifest: &'a Manifest,
+    manifest: &'a BackupManifest,
     #[serde(skip_serializing_if = "Option::is_none")]
     access: Option<&'a AccessEntry>,
 }
@@ -194,13 +194,13 @@ pub(super) fn read_body<T: DeserializeOwned>(id: &str, bytes: &[u8]) -> Result<T
         return Err(damaged(id, "it exceeds the maximum manifest size"));
     }
     let mut lines = bytes.splitn(2, |byte| *byte == b'\n');
-    let (head, body) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
-    let head: Head = serde_json::from_slice(head).map_err(|_| damaged(id, "its first line is not a valid header"))?;
-    if ![VERSION, VERSION_1].contains(&head.millpond_backup) {
-        return Err(BackupError::Version { name: name(id), found: head.millpond_backup, known: VERSION });
+    let (header, body) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
+    let header: ManifestHeader = serde_json::from_slice(header).map_err(|_| damaged(id, "its first line is not a valid header"))?;
+    if ![VERSION, VERSION_1].contains(&header.millpond_backup) {
+        return Err(BackupError::Version { name: name(id), found: header.millpond_backup, known: VERSION });
     }
     let body = body.strip_suffix(b"\n").ok_or_else(|| damaged(id, "it is truncated"))?;
-    if head.bytes != body.len() as u64 || head.xxh3_128 != xxh3_128(body) {
+    if header.bytes != body.len() as u64 || header.xxh3_128 != xxh3_128(body) {
         return Err(damaged(id, "its checksum does not match"));
     }
     serde_json::from_slice(body).map_err(|error| damaged(id, &error.to_string()))
@@ -214,7 +214,7 @@ fn damaged(id: &str, what: &str) -> BackupError {
     BackupError::Damaged { name: name(id), what: what.to_owned() }
 }
 
-impl Manifest {
+impl BackupManifest {
     /// Encodes the manifest without tokens and limits.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -227,9 +227,9 @@ impl Manifest {
     /// Never: plain data always serializes.
     #[must_use]
     pub fn encode_with(&self, access: Option<&AccessEntry>) -> Bytes {
-        let body = serde_json::to_vec(&Body { manifest: self, access }).expect("plain data serializes to JSON");
-        let head = Head { millpond_backup: VERSION, bytes: body.len() as u64, xxh3_128: xxh3_128(&body) };
-        let mut bytes = serde_json::to_vec(&head).expect("plain data serializes to JSON");
+        let body = serde_json::to_vec(&ManifestBody { manifest: self, access }).expect("plain data serializes to JSON");
+        let header = ManifestHeader { millpond_backup: VERSION, bytes: body.len() as u64, xxh3_128: xxh3_128(&body) };
+        let mut bytes = serde_json::to_vec(&header).expect("plain data serializes to JSON");
         bytes.push(b'\n');
         bytes.extend_from_slice(&body);
         bytes.push(b'\n');
@@ -284,13 +284,13 @@ impl Manifest {
     }
 }
 
-/// Builds a backup id from its start time, given in RFC 3339 format in UTC with milliseconds. The random value `draw` distinguishes backups
+/// Builds a backup id from its start time, given in RFC 3339 format in UTC with milliseconds. The random value `random` distinguishes backups
 /// that start in the same millisecond. Ids sort by time.
 #[must_use]
-pub fn backup_id(rfc3339: &str, draw: u32) -> String {
-    let digits: String = rfc3339.chars().take(19).filter(|letter| letter.is_ascii_digit() || *letter == 'T').collect();
+pub fn backup_id(rfc3339: &str, random: u32) -> String {
+    let digits: String = rfc3339.chars().take(19).filter(|character| character.is_ascii_digit() || *character == 'T').collect();
     let millis: u32 = rfc3339.get(20..23).and_then(|millis| millis.parse().ok()).unwrap_or(0);
-    format!("{digits}Z-{millis:03x}{:05x}", draw & 0xf_ffff)
+    format!("{digits}Z-{millis:03x}{:05x}", random & 0xf_ffff)
 }
 
 /// Returns whether `text` is a valid backup id.

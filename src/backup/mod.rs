@@ -34,10 +34,10 @@ pub mod wire;
 
 pub use access::{AccessEntry, LimitsPlan, TokenEntry};
 pub use error::BackupError;
-pub use expire::{Catalogue, Dated, Expiry, expire};
+pub use expire::{BackupCatalogue, RetiredManifest, ExpiryPlan, expire};
 pub use image::SegmentImage;
 pub use manifest::{
-    Manifest, RetentionEntry, RuleEntry, SegmentEntry, ShardEntry, backup_id, is_backup_id, manifest_id,
+    BackupManifest, RetentionEntry, RuleEntry, SegmentEntry, ShardEntry, backup_id, is_backup_id, manifest_id,
 };
-pub use plan::{Known, Listed, Step, left, plan};
+pub use plan::{StoreContents, ListedObject, SegmentAction, unexpired_segments, plan};
 pub use progress::RestoreProgress;

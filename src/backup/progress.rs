@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::BackupError;
 use super::manifest::hex;
 use crate::id::ClusterId;
-use crate::limits::KEY_LIFE;
+use crate::limits::KEY_TTL;
 
 const VERSION: u64 = 1;
 
@@ -91,7 +91,7 @@ impl RestoreProgress {
     /// update.
     #[must_use]
     pub fn is_fresh(&self, now: i64) -> bool {
-        let life = i64::try_from(KEY_LIFE.as_nanos() / 2).unwrap_or(i64::MAX);
-        now.saturating_sub(self.updated) < life
+        let max_age = i64::try_from(KEY_TTL.as_nanos() / 2).unwrap_or(i64::MAX);
+        now.saturating_sub(self.updated) < max_age
     }
 }

@@ -11,9 +11,9 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{BackupError, SegmentEntry};
-use crate::block::l0::{Encoder, L0};
+use crate::block::l0::{BatchEncoder, L0Batch};
 use crate::block::rows::{Projection, Rows};
-use crate::id::{Key, ShardId};
+use crate::id::{IdempotencyKey, ShardId};
 use crate::label::Labels;
 use crate::limits::{BATCH_RAW_BYTES_MAX, BATCH_ROWS_MAX, RESTORE_REQUEST_RAW_BYTES};
 use crate::record::{Record, StreamRecords, Text};
@@ -23,9 +23,9 @@ const OVERHEAD_BYTES: usize = 16;
 
 /// One request of a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Request {
+pub struct RestoreRequest {
     /// The idempotency key.
-    pub key: Key,
+    pub key: IdempotencyKey,
     /// The encoded batch.
     pub body: Bytes,
     /// The number of records.
@@ -66,23 +66,23 @@ impl Replay {
 
     /// Returns the number of records not yet included in a request.
     #[must_use]
-    pub fn left(&self) -> usize {
+    pub fn remaining(&self) -> usize {
         self.order.len() - self.at
     }
 
     /// Returns the next request, or `None` after the last record.
-    pub fn next(&mut self, encoder: &mut Encoder) -> Option<Request> {
-        let place = |at: usize| {
+    pub fn next(&mut self, encoder: &mut BatchEncoder) -> Option<RestoreRequest> {
+        let row_at = |at: usize| {
             let (block, row) = self.order[at];
             (&self.rows[block as usize], row as usize)
         };
-        let (first, row) = self.order.get(self.at).map(|_| place(self.at))?;
+        let (first, row) = self.order.get(self.at).map(|_| row_at(self.at))?;
         let tenant: Arc<str> = first.tenant(row).into();
         let mut streams: Vec<StreamRecords> = Vec::new();
         let mut known: BTreeMap<Labels, usize> = BTreeMap::new();
         let (mut bytes, mut records) = (0, 0);
         while self.at + records < self.order.len() && records < BATCH_ROWS_MAX && bytes < RESTORE_REQUEST_RAW_BYTES {
-            let (rows, row) = place(self.at + records);
+            let (rows, row) = row_at(self.at + records);
             if rows.tenant(row) != &*tenant {
                 break;
             }
@@ -102,7 +102,7 @@ impl Replay {
         hash.update(&self.number.to_le_bytes());
         self.at += records;
         self.number += 1;
-        Some(Request { key: Key(hash.digest128()), body: encoder.encode(&tenant, &streams), records })
+        Some(RestoreRequest { key: IdempotencyKey(hash.digest128()), body: encoder.encode(&tenant, &streams), records })
     }
 }
 
@@ -116,15 +116,15 @@ fn record_of(rows: &Rows, row: usize) -> Record {
 /// # Errors
 /// Fails if the body is not a valid batch or a record is larger than any that could have been stored.
 pub fn decode(body: Bytes) -> Result<(Arc<str>, Vec<StreamRecords>), BackupError> {
-    let batch = L0::open(body).map_err(|_| BackupError::Request("it is not a complete batch"))?;
-    let rows = batch.rows(0, Projection::ALL).map_err(|_| BackupError::Request("its batch is damaged"))?;
+    let batch = L0Batch::open(body).map_err(|_| BackupError::InvalidRequest("it is not a complete batch"))?;
+    let rows = batch.rows(0, Projection::ALL).map_err(|_| BackupError::InvalidRequest("its batch is damaged"))?;
     let mut streams: Vec<StreamRecords> = Vec::new();
     let mut last = None;
     for (row, stream) in rows.stream_indexes().iter().enumerate() {
         let (record, labels) = (record_of(&rows, row), rows.stream(row));
         let fields = 1 + record.metadata.len() + labels.len();
         if record.raw_bytes() + labels.raw_bytes() + fields * OVERHEAD_BYTES > BATCH_RAW_BYTES_MAX {
-            return Err(BackupError::Request("a record exceeds the maximum size"));
+            return Err(BackupError::InvalidRequest("a record exceeds the maximum size"));
         }
         if last != Some(stream) {
             streams.push(StreamRecords { labels: labels.clone(), records: Vec::new() });

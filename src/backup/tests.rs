@@ -7,19 +7,19 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::replay::{self, Replay};
-use super::wire::{LookRequest, Request, SealRequest, Sealed};
+use super::wire::{ScrubRequest, BackupPeerRequest, SealRequest, SealResponse};
 use super::*;
 use crate::access::TenantLimits;
-use crate::block::l0::Encoder;
+use crate::block::l0::BatchEncoder;
 use crate::block::l1;
 use crate::entry::{Position, SegmentMeta};
 use crate::id::{ClusterId, Index, Offset, ShardId, Term};
 use crate::label::Labels;
-use crate::limits::{BACKUP_REUSE_AGE, BACKUP_RUN_MAX, BACKUP_SAFETY, KEY_LIFE, LINE_BYTES_MAX};
+use crate::limits::{BACKUP_REUSE_AGE, BACKUP_RUN_MAX, BACKUP_SAFETY, KEY_TTL, LINE_BYTES_MAX};
 use crate::record::{Record, Stream, StreamRecords};
 use crate::storage::disk::{Disk, OpenMode};
 use crate::storage::lossy::LossyDisk;
-use crate::storage::segment::{SegmentWriter, folder};
+use crate::storage::segment::{SegmentWriter, shard_dir};
 
 const SHARD: ShardId = ShardId(3);
 const CLUSTER: ClusterId = ClusterId(77);
@@ -43,10 +43,10 @@ fn retention() -> RetentionEntry {
     RetentionEntry { age: Some("30d".to_owned()), bytes: None, rules: vec![rule] }
 }
 
-fn manifest(id: &str, cluster: ClusterId, segments: &[SegmentMeta]) -> Manifest {
+fn manifest(id: &str, cluster: ClusterId, segments: &[SegmentMeta]) -> BackupManifest {
     let position = Position { index: Index(4), term: Term(2) };
     let entries = segments.iter().map(SegmentEntry::from).collect();
-    Manifest {
+    BackupManifest {
         id: id.to_owned(),
         cluster: cluster.0,
         name: "test \"cluster\"".to_owned(),
@@ -77,21 +77,21 @@ fn backup_ids_sort_by_time_and_other_names_are_rejected() {
 #[test]
 fn a_manifest_with_the_wrong_id_or_order_is_rejected() {
     let good = manifest("a", CLUSTER, &[segment(0, 1, 1), segment(10, 2, 2)]);
-    assert_eq!(Manifest::decode("a", &good.encode()).unwrap(), good);
+    assert_eq!(BackupManifest::decode("a", &good.encode()).unwrap(), good);
     assert_eq!((good.bytes(), good.records()), (200, 20));
-    assert!(Manifest::decode("b", &good.encode()).is_err());
+    assert!(BackupManifest::decode("b", &good.encode()).is_err());
     let overlapping = manifest("a", CLUSTER, &[segment(0, 1, 1), segment(9, 2, 2)]);
-    assert!(Manifest::decode("a", &overlapping.encode()).is_err());
+    assert!(BackupManifest::decode("a", &overlapping.encode()).is_err());
     let mut twice = good;
     twice.shards[0].shard = SHARD.0;
-    assert!(Manifest::decode("a", &twice.encode()).is_err());
+    assert!(BackupManifest::decode("a", &twice.encode()).is_err());
 }
 
 #[test]
 fn a_manifest_with_a_newer_version_is_a_version_error() {
     let text = String::from_utf8(manifest("a", CLUSTER, &[]).encode().to_vec()).unwrap();
     let newer = text.replacen("\"millpond_backup\":2", "\"millpond_backup\":3", 1);
-    assert!(matches!(Manifest::decode("a", newer.as_bytes()), Err(BackupError::Version { found: 3, .. })));
+    assert!(matches!(BackupManifest::decode("a", newer.as_bytes()), Err(BackupError::Version { found: 3, .. })));
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn a_version_1_manifest_has_no_retention() {
     let body = r#"{"id":"a","cluster":"0000000000000000000000000000004d","name":"n","version":"0.1.0","node":2,"began":1,"ended":2,"shards":[]}"#;
     let sum = xxhash_rust::xxh3::xxh3_128(body.as_bytes());
     let head = format!(r#"{{"millpond_backup":1,"bytes":{},"xxh3_128":"{sum:032x}"}}"#, body.len());
-    let read = Manifest::decode("a", format!("{head}\n{body}\n").as_bytes()).unwrap();
+    let read = BackupManifest::decode("a", format!("{head}\n{body}\n").as_bytes()).unwrap();
     assert_eq!((read.retention, read.cluster), (None, CLUSTER.0));
 }
 
@@ -108,16 +108,16 @@ fn backup_messages_round_trip() {
     let request = SealRequest { shard: SHARD };
     assert_eq!(SealRequest::decode(&request.encode()).unwrap(), request);
     for manifest in [None, Some(serde_bytes::ByteBuf::from(vec![1, 2, 3]))] {
-        let sealed = Sealed { end: Offset(9), manifest };
-        assert_eq!(Sealed::decode(&sealed.encode()).unwrap(), sealed);
+        let sealed = SealResponse { end: Offset(9), manifest };
+        assert_eq!(SealResponse::decode(&sealed.encode()).unwrap(), sealed);
     }
-    assert_eq!(Request::decode(&request.encode()).unwrap(), Request::Seal(request));
-    let look = LookRequest { shard: SHARD, offset: Offset(7) };
+    assert_eq!(BackupPeerRequest::decode(&request.encode()).unwrap(), BackupPeerRequest::Seal(request));
+    let look = ScrubRequest { shard: SHARD, offset: Offset(7) };
     assert_eq!(look.encode(), &b"\x02\x92\x03\x07"[..]);
-    assert_eq!(Request::decode(&look.encode()).unwrap(), Request::Look(look));
-    assert!(matches!(Request::decode(&[3, 0]), Err(BackupError::Message { found: Some(3) })));
-    assert!(matches!(Sealed::decode(&[2, 0]), Err(BackupError::Message { found: Some(2) })));
-    assert!(matches!(Sealed::decode(&[]), Err(BackupError::Message { found: None })));
+    assert_eq!(BackupPeerRequest::decode(&look.encode()).unwrap(), BackupPeerRequest::Scrub(look));
+    assert!(matches!(BackupPeerRequest::decode(&[3, 0]), Err(BackupError::MessageVersion { found: Some(3) })));
+    assert!(matches!(SealResponse::decode(&[2, 0]), Err(BackupError::MessageVersion { found: Some(2) })));
+    assert!(matches!(SealResponse::decode(&[]), Err(BackupError::MessageVersion { found: None })));
 }
 
 #[test]
@@ -128,21 +128,21 @@ fn restore_progress_belongs_to_one_restore_and_expires() {
     assert_eq!(RestoreProgress::decode("a", CLUSTER, &bytes).unwrap(), progress);
     assert!(RestoreProgress::decode("b", CLUSTER, &bytes).is_err());
     assert!(RestoreProgress::decode("a", ClusterId(1), &bytes).is_err());
-    assert!(progress.is_fresh(6) && !progress.is_fresh(i64::try_from(KEY_LIFE.as_nanos()).unwrap()));
+    assert!(progress.is_fresh(6) && !progress.is_fresh(i64::try_from(KEY_TTL.as_nanos()).unwrap()));
 }
 
 #[test]
 fn expired_segments_are_not_backed_up() {
     let segments = vec![segment(0, 1, 1), segment(10, 2, 2), segment(20, 3, 3)];
-    assert_eq!(left(segments.clone(), Offset(0)), segments);
-    assert_eq!(left(segments.clone(), Offset(10)), segments[1..]);
-    assert_eq!(left(segments.clone(), Offset(19)), segments[1..], "a partly expired segment is kept");
-    assert_eq!(left(segments, Offset(30)), []);
+    assert_eq!(unexpired_segments(segments.clone(), Offset(0)), segments);
+    assert_eq!(unexpired_segments(segments.clone(), Offset(10)), segments[1..]);
+    assert_eq!(unexpired_segments(segments.clone(), Offset(19)), segments[1..], "a partly expired segment is kept");
+    assert_eq!(unexpired_segments(segments, Offset(30)), []);
 }
 
-fn listed(files: &[(&SegmentMeta, Duration)]) -> BTreeMap<String, Listed> {
+fn listed(files: &[(&SegmentMeta, Duration)]) -> BTreeMap<String, ListedObject> {
     let file = |(meta, age): &(&SegmentMeta, Duration)| {
-        (SegmentEntry::from(*meta).object(), Listed { bytes: meta.bytes, age: *age })
+        (SegmentEntry::from(*meta).object(), ListedObject { bytes: meta.bytes, age: *age })
     };
     files.iter().map(file).collect()
 }
@@ -153,9 +153,9 @@ fn records_in_the_last_backup_are_reused_even_if_a_new_leader_encoded_them_diffe
     let last = manifest("a", CLUSTER, &[same, otherwise]);
     let files = listed(&[(&same, BACKUP_SAFETY * 9), (&otherwise, BACKUP_SAFETY * 9)]);
     let of_new_leader = SegmentMeta { hash: 22, bytes: 101, ..otherwise };
-    let steps = plan(SHARD, &[same, of_new_leader, new], &Known::new(Some(&last), files));
+    let steps = plan(SHARD, &[same, of_new_leader, new], &StoreContents::new(Some(&last), files));
     let entry = |meta: &SegmentMeta| SegmentEntry::from(meta);
-    assert_eq!(steps, [Step::Reuse(entry(&same)), Step::Reuse(entry(&otherwise)), Step::Upload(entry(&new))]);
+    assert_eq!(steps, [SegmentAction::Reuse(entry(&same)), SegmentAction::Reuse(entry(&otherwise)), SegmentAction::Upload(entry(&new))]);
 }
 
 #[test]
@@ -164,48 +164,48 @@ fn a_missing_truncated_or_old_object_is_uploaded_again() {
     let last = manifest("a", CLUSTER, &[lost]);
     let mut files = listed(&[(&old, BACKUP_REUSE_AGE), (&young, BACKUP_REUSE_AGE - HOUR), (&cut, HOUR)]);
     files.get_mut(&SegmentEntry::from(&cut).object()).unwrap().bytes -= 1;
-    let steps = plan(SHARD, &[lost, old, young, cut], &Known::new(Some(&last), files));
-    let kinds: Vec<bool> = steps.iter().map(|step| matches!(step, Step::Upload(_))).collect();
+    let steps = plan(SHARD, &[lost, old, young, cut], &StoreContents::new(Some(&last), files));
+    let kinds: Vec<bool> = steps.iter().map(|step| matches!(step, SegmentAction::Upload(_))).collect();
     assert_eq!(kinds, [true, true, false, true]);
 }
 
 #[test]
 fn expiry_ignores_the_backups_of_other_clusters() {
     let other = manifest("0", ClusterId(9), &[segment(0, 1, 1)]);
-    let own: Vec<Manifest> = ["a", "b", "c"].iter().map(|id| manifest(id, CLUSTER, &[])).collect();
-    let catalogue = Catalogue { live: own.into_iter().chain([other]).collect(), ..Catalogue::default() };
-    assert_eq!(expire(&catalogue, CLUSTER, 2), Expiry { retire: vec!["a".to_owned()], ..Expiry::default() });
-    assert_eq!(expire(&catalogue, CLUSTER, 3), Expiry::default());
+    let own: Vec<BackupManifest> = ["a", "b", "c"].iter().map(|id| manifest(id, CLUSTER, &[])).collect();
+    let catalogue = BackupCatalogue { live: own.into_iter().chain([other]).collect(), ..BackupCatalogue::default() };
+    assert_eq!(expire(&catalogue, CLUSTER, 2), ExpiryPlan { retire: vec!["a".to_owned()], ..ExpiryPlan::default() });
+    assert_eq!(expire(&catalogue, CLUSTER, 3), ExpiryPlan::default());
 }
 
 /// A model of a store with concurrent backups and cleanups. Time may pass between any two of their steps.
 #[derive(Default)]
-struct Store {
+struct StoreModel {
     now: Duration,
     files: BTreeMap<String, Duration>,
-    live: Vec<Manifest>,
-    retired: Vec<(Manifest, Duration)>,
-    running: Vec<Run>,
-    removals: Vec<Expiry>,
+    live: Vec<BackupManifest>,
+    retired: Vec<(BackupManifest, Duration)>,
+    running: Vec<BackupModel>,
+    removals: Vec<ExpiryPlan>,
     runs: u64,
 }
 
-struct Run {
+struct BackupModel {
     began: Duration,
-    steps: Vec<Step>,
+    steps: Vec<SegmentAction>,
     at: usize,
 }
 
-impl Store {
+impl StoreModel {
     fn begin(&mut self, segments: &[SegmentMeta]) {
         let age = |written: &Duration| self.now - *written;
-        let files = self.files.iter().map(|(name, written)| (name.clone(), Listed { bytes: 100, age: age(written) }));
+        let files = self.files.iter().map(|(name, written)| (name.clone(), ListedObject { bytes: 100, age: age(written) }));
         let newest = self.live.iter().max_by_key(|manifest| manifest.id.clone());
-        let steps = plan(SHARD, segments, &Known::new(newest, files.collect()));
-        self.running.push(Run { began: self.now, steps, at: 0 });
+        let steps = plan(SHARD, segments, &StoreContents::new(newest, files.collect()));
+        self.running.push(BackupModel { began: self.now, steps, at: 0 });
     }
 
-    fn go_on(&mut self, run: usize) {
+    fn advance(&mut self, run: usize) {
         let Some(at) = run.checked_rem(self.running.len()) else { return };
         let run = &mut self.running[at];
         if self.now - run.began > BACKUP_RUN_MAX {
@@ -214,14 +214,14 @@ impl Store {
         }
         if let Some(step) = run.steps.get(run.at) {
             run.at += 1;
-            if let Step::Upload(entry) = step {
+            if let SegmentAction::Upload(entry) = step {
                 self.files.insert(entry.object(), self.now);
             }
             return;
         }
         let run = self.running.remove(at);
         let entries = run.steps.iter().map(|step| match step {
-            Step::Reuse(entry) | Step::Upload(entry) => *entry,
+            SegmentAction::Reuse(entry) | SegmentAction::Upload(entry) => *entry,
         });
         self.runs += 1;
         let mut whole = manifest(&format!("{:09}", self.runs), CLUSTER, &[]);
@@ -230,10 +230,10 @@ impl Store {
     }
 
     /// Plans a cleanup from the current catalogue, to be applied later.
-    fn look(&mut self, keep: usize) {
+    fn plan_cleanup(&mut self, keep: usize) {
         let dated =
-            |(manifest, retired): &(Manifest, Duration)| Dated { manifest: manifest.clone(), age: self.now - *retired };
-        let catalogue = Catalogue {
+            |(manifest, retired): &(BackupManifest, Duration)| RetiredManifest { manifest: manifest.clone(), age: self.now - *retired };
+        let catalogue = BackupCatalogue {
             live: self.live.clone(),
             retired: self.retired.iter().map(dated).collect(),
             files: self.files.iter().map(|(name, written)| (name.clone(), self.now - *written)).collect(),
@@ -284,7 +284,7 @@ fn sealed(records: &[Row], block_rows: usize) -> (SegmentEntry, Bytes) {
     let mut writer = SegmentWriter::create(&disk, SHARD, Offset(100)).unwrap();
     let mut digest = 0_u128;
     for rows in order.chunks(block_rows) {
-        let mut encoder = l1::Encoder::new();
+        let mut encoder = l1::BlockEncoder::new();
         for at in rows {
             let (of, timestamp, line, metadata) = &records[*at];
             let metadata: Vec<(&[u8], &[u8])> =
@@ -292,23 +292,23 @@ fn sealed(records: &[Row], block_rows: usize) -> (SegmentEntry, Bytes) {
             encoder.push(&stream(*of), 100 + *at as u64, *timestamp, line.as_bytes(), metadata.into_iter());
         }
         let block = encoder.finish();
-        let opened = l1::L1::open(block.clone()).unwrap();
+        let opened = l1::L1Block::open(block.clone()).unwrap();
         digest = digest.wrapping_add(opened.rows(crate::block::rows::Projection::ALL).unwrap().digest());
         writer.push(&block, opened.summary(), opened.streams()).unwrap();
     }
     let meta = writer.finish(digest).unwrap();
-    let file = disk.open(&format!("{}/{}", folder(SHARD), meta.name()), OpenMode::Read).unwrap();
+    let file = disk.open(&format!("{}/{}", shard_dir(SHARD), meta.name()), OpenMode::Read).unwrap();
     let mut bytes = vec![0; usize::try_from(meta.bytes).unwrap()];
     file.read_at(0, &mut bytes).unwrap();
     (SegmentEntry::from(&meta), bytes.into())
 }
 
-fn requests(entry: &SegmentEntry, bytes: &Bytes) -> Vec<replay::Request> {
+fn requests(entry: &SegmentEntry, bytes: &Bytes) -> Vec<replay::RestoreRequest> {
     let rows = SegmentImage::open(SHARD, entry, bytes.clone()).unwrap().rows().unwrap();
     let mut replay = Replay::new("backup", SHARD, entry, rows);
-    let mut encoder = Encoder::new();
-    let requests: Vec<replay::Request> = std::iter::from_fn(|| replay.next(&mut encoder)).collect();
-    assert_eq!(replay.left(), 0);
+    let mut encoder = BatchEncoder::new();
+    let requests: Vec<replay::RestoreRequest> = std::iter::from_fn(|| replay.next(&mut encoder)).collect();
+    assert_eq!(replay.remaining(), 0);
     requests
 }
 
@@ -322,11 +322,11 @@ proptest! {
         let segments: Vec<SegmentMeta> = (0..).zip(segments).map(|(at, (hash, digest))| segment(at * 10, digest, hash)).collect();
         let manifest = manifest("20261121T200509Z-00000001", CLUSTER, &segments);
         let mut bytes = manifest.encode().to_vec();
-        prop_assert_eq!(&Manifest::decode(&manifest.id, &bytes).unwrap(), &manifest);
+        prop_assert_eq!(&BackupManifest::decode(&manifest.id, &bytes).unwrap(), &manifest);
         let at = at.index(bytes.len());
         if cut { bytes.truncate(at) } else { bytes[at] ^= 1 << bit }
         // Flipping the case of a hexadecimal digit in the header does not change its value.
-        if let Ok(read) = Manifest::decode(&manifest.id, &bytes) {
+        if let Ok(read) = BackupManifest::decode(&manifest.id, &bytes) {
             prop_assert!(!cut);
             prop_assert_eq!(read, manifest);
         }
@@ -336,13 +336,13 @@ proptest! {
     fn a_live_backup_never_loses_an_object_to_concurrent_cleanup(
         steps in prop::collection::vec((0_u8..7, any::<usize>(), 1_u64..60), 1..300), keep in 1_usize..4,
     ) {
-        let mut store = Store::default();
+        let mut store = StoreModel::default();
         let mut segments: Vec<SegmentMeta> = Vec::new();
         for (what, which, hours) in steps {
             match what {
                 0 => store.begin(&segments),
-                1 | 2 => store.go_on(which),
-                3 => store.look(keep),
+                1 | 2 => store.advance(which),
+                3 => store.plan_cleanup(keep),
                 // A planned cleanup is applied before time advances, because a real one does not take a day.
                 4 => store.now += HOUR * u32::try_from(hours).unwrap(),
                 5 => {
@@ -419,7 +419,7 @@ fn tokens_and_limits_are_checksummed_and_do_not_change_the_manifest_version() {
     let bytes = manifest.encode_with(Some(&access));
     let text = std::str::from_utf8(&bytes).unwrap();
     assert!(text.starts_with(r#"{"millpond_backup":2,"#) && text.contains(&ACCESS.replace('\n', "")), "{text}");
-    assert_eq!(Manifest::decode("a", &bytes).unwrap(), manifest);
+    assert_eq!(BackupManifest::decode("a", &bytes).unwrap(), manifest);
     assert_eq!(AccessEntry::decode("a", &bytes).unwrap(), Some(access));
     assert!(AccessEntry::decode("a", text.replace("3600", "3601").as_bytes()).is_err());
     assert_eq!(AccessEntry::decode("a", &manifest.encode()).unwrap(), None);

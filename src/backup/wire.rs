@@ -25,7 +25,7 @@ use crate::id::{Offset, ShardId};
 use crate::versioned;
 
 const VERSION: u8 = 1;
-const LOOK_VERSION: u8 = 2;
+const SCRUB_VERSION: u8 = 2;
 
 /// Asks a leader to seal a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ pub struct SealRequest {
 
 /// Asks a node to scrub one of its segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LookRequest {
+pub struct ScrubRequest {
     pub shard: ShardId,
     /// Any offset within the segment.
     pub offset: Offset,
@@ -43,14 +43,14 @@ pub struct LookRequest {
 
 /// A request that a node receives during another node's backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Request {
+pub enum BackupPeerRequest {
     Seal(SealRequest),
-    Look(LookRequest),
+    Scrub(ScrubRequest),
 }
 
 /// The response to a [`SealRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sealed {
+pub struct SealResponse {
     /// The shard's next unassigned offset at the time of the request.
     pub end: Offset,
     /// The encoded manifest of the shard's newest snapshot.
@@ -68,24 +68,24 @@ impl SealRequest {
     }
 }
 
-impl LookRequest {
+impl ScrubRequest {
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        versioned::encode(LOOK_VERSION, self).into()
+        versioned::encode(SCRUB_VERSION, self).into()
     }
 }
 
-impl Request {
+impl BackupPeerRequest {
     /// Decodes either kind of request, selected by the version byte.
     pub fn decode(bytes: &[u8]) -> Result<Self, BackupError> {
         match bytes.split_first() {
-            Some((&LOOK_VERSION, _)) => Ok(Self::Look(versioned::decode(LOOK_VERSION, bytes)?)),
+            Some((&SCRUB_VERSION, _)) => Ok(Self::Scrub(versioned::decode(SCRUB_VERSION, bytes)?)),
             Some(_) | None => SealRequest::decode(bytes).map(Self::Seal),
         }
     }
 }
 
-impl Sealed {
+impl SealResponse {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         versioned::encode(VERSION, self).into()

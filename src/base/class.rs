@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// The way that a caller should react to an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Class {
+pub enum ErrorClass {
     /// The request may succeed if it is sent again in full.
     Retry,
     /// The request is invalid and would fail again.

@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::class::Class;
+use crate::class::ErrorClass;
 use crate::id::{Index, Offset, ReplicaId, ShardId, Term};
 use crate::limits;
 use crate::versioned::{self, VersionedError};
@@ -83,14 +83,14 @@ pub struct MembersError {
 }
 
 impl MembersError {
-    pub fn class(&self) -> Class {
-        Class::Fatal
+    pub fn class(&self) -> ErrorClass {
+        ErrorClass::Fatal
     }
 }
 
 impl Members {
     /// Creates a configuration that is not joint.
-    pub fn of(voters: impl IntoIterator<Item = ReplicaId>, learners: impl IntoIterator<Item = ReplicaId>) -> Self {
+    pub fn new(voters: impl IntoIterator<Item = ReplicaId>, learners: impl IntoIterator<Item = ReplicaId>) -> Self {
         Self { voters: voters.into_iter().collect(), learners: learners.into_iter().collect(), ..Self::default() }
     }
 
@@ -105,13 +105,13 @@ impl Members {
     }
 
     /// Returns whether a replica is an old or new voter.
-    pub fn votes(&self, id: ReplicaId) -> bool {
+    pub fn is_voter(&self, id: ReplicaId) -> bool {
         self.voters.contains(&id) || self.outgoing.contains(&id)
     }
 
     /// Returns whether a replica is a voter or a learner.
     pub fn contains(&self, id: ReplicaId) -> bool {
-        self.votes(id) || self.learners.contains(&id)
+        self.is_voter(id) || self.learners.contains(&id)
     }
 
     /// Returns all voters and learners.
@@ -130,7 +130,7 @@ impl Members {
             Err("a replica id is zero")
         } else if self.all().len() > limits::MEMBERS_MAX {
             Err("there are too many members")
-        } else if self.learners.iter().any(|id| self.votes(*id)) {
+        } else if self.learners.iter().any(|id| self.is_voter(*id)) {
             Err("a replica is both a voter and a learner")
         } else if !self.learners_next.iter().all(staged) {
             Err("a future learner is not an outgoing voter")
@@ -170,7 +170,7 @@ impl Members {
 
 /// A replica's Raft state as recovered at startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Recovered {
+pub struct RecoveredRaftLog {
     pub hard_state: HardState,
     /// The last entry that was trimmed.
     pub trimmed: Position,
@@ -336,7 +336,7 @@ mod tests {
             outgoing: many(half).collect(),
             learners_next: many(half).collect(),
             auto_leave: true,
-            ..Members::of(many(0), [])
+            ..Members::new(many(0), [])
         };
         assert_eq!(Members::decode(&members.encode()).unwrap(), members);
         let more = Members { learners: [ReplicaId(1)].into(), ..members };

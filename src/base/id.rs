@@ -31,7 +31,7 @@ number! {
 }
 number! {
     /// The cluster version, which determines the formats and commands that nodes may use.
-    Level(u16)
+    ClusterVersion(u16)
 }
 number! {
     /// A Raft term.
@@ -55,7 +55,7 @@ number! {
 }
 number! {
     /// One run of a node's process. Larger is newer.
-    Boot(u64)
+    BootId(u64)
 }
 
 /// The id of a Raft group: a shard of records, or the metadata group.
@@ -91,7 +91,7 @@ macro_rules! wide {
 
 wide! {
     /// A data directory's id, generated randomly on first use. A wiped directory gets a new one.
-    StoreId
+    DataDirId
 }
 wide! {
     /// A cluster's id, fixed by the first entry of its metadata group.
@@ -99,14 +99,14 @@ wide! {
 }
 wide! {
     /// A hashed idempotency key, derived from the tenant and either the client's key or the decompressed body.
-    Key
+    IdempotencyKey
 }
 
-impl Level {
+impl ClusterVersion {
     /// The version of the first release.
     pub const FIRST: Self = Self(1);
     /// Adds the shard commands that require log format 3.
-    pub const PARTS: Self = Self(2);
+    pub const PARTIAL_BATCHES: Self = Self(2);
     /// Adds tokens and tenant limits.
     pub const ACCESS: Self = Self(3);
     /// Adds the `__tenant_id__` label to shard requests.

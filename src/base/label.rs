@@ -30,7 +30,7 @@ impl Labels {
     }
 
     /// Returns a single label with an empty value, which no real stream has. It represents all streams that have the label.
-    pub fn naming(name: &str) -> Self {
+    pub fn name_only(name: &str) -> Self {
         Self([(Box::from(name), Box::from(""))].into())
     }
 
@@ -58,7 +58,7 @@ impl Labels {
     }
 
     /// Returns the memory address. Labels with the same address are equal, and labels with different addresses may be too.
-    pub fn place(&self) -> usize {
+    pub fn address(&self) -> usize {
         Arc::as_ptr(&self.0).addr()
     }
 

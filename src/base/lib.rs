@@ -26,7 +26,7 @@ pub mod label;
 pub mod limits;
 pub mod matcher;
 pub mod memory;
-pub mod merging;
+pub mod compaction;
 #[cfg(debug_assertions)]
 pub mod mutant;
 pub mod record;

@@ -24,17 +24,17 @@ const MIB: usize = 1 << 20;
 /// The maximum size of a request body as sent. Larger ones get 413. Clients send batches of 1-5 MiB.
 pub const REQUEST_BYTES_MAX: usize = 16 * MIB;
 /// The maximum size of a decompressed request body. Larger ones get 413, before the excess is allocated.
-pub const REQUEST_INFLATED_BYTES_MAX: usize = 64 * MIB;
+pub const REQUEST_DECOMPRESSED_BYTES_MAX: usize = 64 * MIB;
 /// The memory charged for a request in addition to its body: connection buffers and the state kept until it completes.
 pub const REQUEST_OVERHEAD_BYTES: usize = 2 * KIB;
 /// The interval at which a request body that makes no progress is checked.
-pub const BODY_STALL_LOOK: Duration = Duration::from_secs(2);
+pub const BODY_STALL_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// If memory is short, a stalled body of at least this size is aborted at the next check.
 pub const BODY_STALLED_BYTES_MAX: u64 = 64 * KIB as u64;
 /// The memory charged for a record in addition to its text during ingest.
 pub const RECORD_OVERHEAD_BYTES: usize = 192;
 /// The size of the first decompression buffer for a body. Each further one doubles the total.
-pub const INFLATE_PIECE_BYTES: usize = 64 * KIB;
+pub const DECOMPRESS_CHUNK_BYTES: usize = 64 * KIB;
 /// The maximum size of a log line.
 pub const LINE_BYTES_MAX: usize = 256 * KIB;
 /// The maximum size of one record in an input file. JSON escaping can make a line six times larger, and its fields come on top.
@@ -75,12 +75,12 @@ pub const TENANTS_LIMITED_MAX: usize = 1_000;
 /// The window in which a node counts the bytes that it admitted for a tenant. Usage reports reach every node within two windows.
 pub const ALLOWANCE_WINDOW: Duration = Duration::from_secs(5);
 /// After this long without a usage report from a peer, its next report only sets a new baseline.
-pub const ALLOWANCE_FORGOTTEN: Duration = Duration::from_secs(30);
+pub const USAGE_REPORT_TTL: Duration = Duration::from_secs(30);
 /// A tenant's minimum burst, in seconds of its rate, because a single node may receive all of its traffic.
 pub const BURST_SECONDS: u64 = 10;
 /// The maximum number of tenant usage entries in one report to peers. Entries cover the node's own usage and usage relayed from others,
 /// with the most recently active tenants first.
-pub const USAGE_TOLD_MAX: usize = 200;
+pub const USAGE_ENTRIES_MAX: usize = 200;
 /// The maximum size of a token name.
 pub const TOKEN_NAME_BYTES_MAX: usize = 64;
 /// The maximum number of matchers and tenants in a token.
@@ -92,7 +92,7 @@ pub const TIMESTAMP_AHEAD_MAX: Duration = Duration::from_secs(600);
 /// The maximum size of an `Idempotency-Key` header.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 256;
 /// The maximum number of refused lines that a response lists. The rest are only counted.
-pub const REFUSALS_NAMED_MAX: usize = 10;
+pub const REFUSALS_LISTED_MAX: usize = 10;
 // Batches and Raft entries.
 
 /// The maximum size of an encoded entry, which bounds head-of-line blocking on a link. A larger request is split into parts.
@@ -104,13 +104,13 @@ pub const BATCH_ROWS_MAX: usize = 32_768;
 /// The timeout for forwarding an entry to another node. The entry is then sent again and deduplicated.
 pub const FORWARD_DEADLINE: Duration = Duration::from_secs(3);
 /// The clock skew from other nodes at which operators are warned.
-pub const CLOCK_TROUBLE: Duration = Duration::from_secs(10);
+pub const CLOCK_SKEW_WARNING: Duration = Duration::from_secs(10);
 /// How far a leader's clock may advance shard time beyond the median of the nodes' clocks.
 pub const SHARD_TIME_AHEAD_MAX: Duration = Duration::from_secs(60);
 /// The maximum number of idempotency keys per shard. The oldest is evicted first.
 pub const KEYS_PER_SHARD_MAX: usize = MIB;
 /// How long an idempotency key is remembered, in shard time.
-pub const KEY_LIFE: Duration = Duration::from_secs(24 * 3600);
+pub const KEY_TTL: Duration = Duration::from_secs(24 * 3600);
 /// The timeout for an ingest request. It then gets 504.
 pub const INGEST_DEADLINE: Duration = Duration::from_secs(10);
 /// The maximum queueing delay of an ingest request. While it is exceeded, new requests are refused immediately instead of after the client
@@ -121,7 +121,7 @@ pub const BACKLOG_PAUSE: Duration = Duration::from_millis(50);
 /// A body up to this size is processed inline, because handing it to a worker thread takes longer than the work.
 pub const SMALL_REQUEST_BYTES: usize = 4 * KIB;
 /// While a shard has an entry in flight, smaller amounts of data wait, so that many small requests share the next entry.
-pub const ENTRY_BYTES_LEAST: usize = 16 * KIB;
+pub const ENTRY_BYTES_MIN: usize = 16 * KIB;
 /// The maximum number of unacknowledged entries per shard in an ingester. Further data waits and is coalesced.
 pub const ENTRIES_IN_FLIGHT_PER_SHARD_MAX: usize = 4;
 /// How long a request may wait on a node without a quorum before it gets 503.
@@ -164,11 +164,11 @@ pub const MESSAGE_CONTEXT_BYTES_MAX: usize = 32;
 /// The number of ticks after which an unanswered snapshot offer to a follower is repeated.
 pub const SNAPSHOT_OFFER_TICKS_MAX: u32 = 100;
 /// The delay before retrying a failed write of the list of local replicas.
-pub const ROSTER_RETRY: Duration = Duration::from_secs(2);
+pub const LOCAL_REPLICAS_RETRY: Duration = Duration::from_secs(2);
 /// The delay before retrying to delete the files of a removed replica.
 pub const CLEAR_RETRY: Duration = Duration::from_secs(2);
 /// The delay before retrying a failed snapshot transfer.
-pub const COPY_RETRY: Duration = Duration::from_secs(2);
+pub const SNAPSHOT_TRANSFER_RETRY: Duration = Duration::from_secs(2);
 /// The number of entries by which a learner may lag and still count as caught up: about as many as are in flight under full load.
 pub const CAUGHT_UP_ENTRIES: u64 = 256;
 /// The maximum number of voters and learners in a group, including during a membership change.
@@ -176,7 +176,7 @@ pub const MEMBERS_MAX: usize = 128;
 /// The maximum size of a group's encoded membership.
 pub const MEMBERS_BYTES_MAX: usize = 4 * KIB;
 /// The highest term or index accepted from a peer. No correct group reaches it, and adding to it cannot overflow.
-pub const LOG_NUMBER_MAX: u64 = 1 << 62;
+pub const RAFT_NUMBER_MAX: u64 = 1 << 62;
 /// The maximum number of voters in the metadata group. The other nodes are learners.
 pub const METADATA_VOTERS_MAX: usize = 5;
 /// The maximum number of concurrent leadership transfers for rebalancing, so that a restart does not cause a storm of them.
@@ -241,7 +241,7 @@ pub const LINK_CONTROL_QUEUE_MAX: usize = 4_096;
 /// The interval between a link's heartbeats.
 pub const LINK_HEARTBEAT: Duration = Duration::from_millis(250);
 /// The first stage of failure detection: after this much silence, a peer's followers campaign. Equals the minimum election timeout.
-pub const LINK_DOUBT_AFTER: Duration = TICK.saturating_mul(ELECTION_TICKS as u32);
+pub const LINK_CAMPAIGN_AFTER: Duration = TICK.saturating_mul(ELECTION_TICKS as u32);
 /// The second stage of failure detection: after this much silence, a peer is suspected to be down.
 pub const LINK_SUSPECT_AFTER: Duration = Duration::from_millis(1_500);
 /// The maximum number of pending calls to one peer.
@@ -251,7 +251,7 @@ pub const FRAME_OVERHEAD_BYTES: usize = 256;
 /// The maximum size of the detail in a fault response. A fault with a longer detail is sent without it.
 pub const FAULT_BYTES_MAX: usize = 16 * KIB;
 /// The number of requests, responses and faults queued for one peer at which further faults are dropped. Their callers time out.
-pub const LINK_LETTERS_MAX: usize = 4_096;
+pub const LINK_CALL_QUEUE_MAX: usize = 4_096;
 /// The maximum size of a node's hello message.
 pub const HELLO_BYTES_MAX: usize = 32 * KIB;
 /// The maximum size of the reason sent to a peer whose hello was refused.
@@ -259,9 +259,9 @@ pub const REFUSAL_BYTES_MAX: usize = 512;
 /// The number of heartbeats between hellos on an established link. Changes are sent immediately.
 pub const HELLO_EVERY: u32 = 8;
 /// How long a change notification waits to be batched with others, because leaders often change together.
-pub const LINK_NEWS_LINGER: Duration = Duration::from_millis(5);
+pub const LINK_NOTIFY_LINGER: Duration = Duration::from_millis(5);
 /// How long a removed node remains a peer, so that it learns of its removal from the periodic hellos.
-pub const LINK_FAREWELL: Duration = Duration::from_secs(3);
+pub const REMOVED_PEER_GRACE: Duration = Duration::from_secs(3);
 /// The minimum interval between two flushes of a link, so that a burst of small messages shares frames.
 pub const LINK_LINGER: Duration = Duration::from_millis(1);
 /// The timeout for connecting to a peer and being admitted, and separately for the handshake.
@@ -275,35 +275,35 @@ pub const HANDSHAKES_PER_PEER_MAX: usize = 4;
 /// The interval for checking whether a node's connected process is gone, while a new process waits to replace it.
 pub const ARRIVAL_POLL: Duration = Duration::from_millis(20);
 /// The interval at which a data directory's generation is incremented. A stale copy is detected if it predates the last increment.
-pub const AGE_EVERY: Duration = Duration::from_secs(10);
-/// Like `AGE_EVERY`, but used if there is new information about a peer's data directory that must be persisted.
-pub const AGE_SOON: Duration = Duration::from_millis(500);
+pub const GENERATION_INTERVAL: Duration = Duration::from_secs(10);
+/// Like `GENERATION_INTERVAL`, but used if there is new information about a peer's data directory that must be persisted.
+pub const GENERATION_INTERVAL_URGENT: Duration = Duration::from_millis(500);
 /// The maximum number of peer connections that have not identified themselves yet.
 pub const PEER_ARRIVALS_MAX: usize = 64;
 /// The interval between proposals of a cluster's first entry.
 pub const FORMATION_TICK: Duration = Duration::from_millis(250);
 /// The number of formation ticks to wait for every founding node to report its supported cluster version. This is longer than a reconnect
 /// takes. After that, the cluster starts at the first version.
-pub const FOUNDERS_HEARD_TICKS: u32 = 40;
+pub const FOUNDERS_WAIT_TICKS: u32 = 40;
 /// The timeout for a command to reach the metadata leader and be applied there. Long enough for a few elections.
-pub const GOVERN_DEADLINE: Duration = Duration::from_secs(10);
+pub const METADATA_COMMAND_DEADLINE: Duration = Duration::from_secs(10);
 /// The number of attempts at an operator's move if the shard map that it was planned on is outdated.
 pub const MOVE_ATTEMPTS: u32 = 3;
 /// The time within which a node learns of a new shard map: a few heartbeats of the metadata group.
-pub const MAP_HEARD_WITHIN: Duration = Duration::from_millis(500);
+pub const MAP_PROPAGATION_TIME: Duration = Duration::from_millis(500);
 /// The interval at which the placer checks the placement of leaders and replicas. A move takes several ticks.
 pub const PLACER_TICK: Duration = Duration::from_secs(1);
 /// Like `PLACER_TICK`, but while replicas are moving, because each move waits for several ticks in sequence.
 pub const PLACER_TICK_MOVING: Duration = Duration::from_millis(250);
 /// How long a node's status report is used for planning.
-pub const NODE_REPORT_LIFE: Duration = Duration::from_millis(3_500);
+pub const NODE_REPORT_TTL: Duration = Duration::from_millis(3_500);
 /// The initial and maximum delay between connection attempts.
 pub const REDIAL_BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(3));
 
 // Storage.
 
 /// The size of a WAL file.
-pub const WAL_SEGMENT_BYTES: u64 = 64 * MIB as u64;
+pub const WAL_FILE_BYTES: u64 = 64 * MIB as u64;
 /// The size limit of a node's WAL. Above it, entries are no longer retained for absent replicas.
 pub const WAL_BYTES_MAX: u64 = 1024 * MIB as u64;
 /// The space preallocated so that Raft can keep writing while a full disk refuses ingest. It fits the largest group commit, because a node
@@ -319,7 +319,7 @@ pub const WAL_PIN_BYTES_MAX: u64 = MIB as u64;
 /// The maximum size of a Raft log change that may use the reserve, enough for votes, empty entries, trims and configuration changes.
 pub const WAL_RESERVE_OP_BYTES_MAX: u64 = 4 * KIB as u64;
 /// The maximum number of WAL files kept for reuse. Overwriting existing blocks avoids file system journal writes.
-pub const WAL_SPARE_SEGMENTS_MAX: usize = 2;
+pub const WAL_SPARE_FILES_MAX: usize = 2;
 /// The limit on the total raw size of a node's heads. Above it, the largest head is sealed.
 pub const HEAD_BYTES_MAX: usize = 128 * MIB;
 /// The limit on the raw bytes that a node is sealing: several heads per sealing thread, and half of `HEAD_BYTES_MAX`. At this limit, memory
@@ -328,9 +328,9 @@ pub const HEAD_BYTES_MAX: usize = 128 * MIB;
 pub const SEALING_BYTES_MAX: usize = 64 * MIB;
 /// The raw ingest rate of a node, over all its replicas, at the point where writes would be refused for lack of memory. The allowed rate is
 /// higher the further the node is from that point. Any host can seal this fast, so heads settle at the size where ingest equals sealing.
-pub const HELD_BACK_BYTES_PER_SECOND: u64 = 4 * MIB as u64;
+pub const THROTTLED_BYTES_PER_SECOND: u64 = 4 * MIB as u64;
 /// The maximum throttling delay of an entry. One that would wait longer is refused and sent again.
-pub const HELD_BACK_MAX: Duration = Duration::from_secs(1);
+pub const THROTTLE_DELAY_MAX: Duration = Duration::from_secs(1);
 /// The delay before resending an entry that a leader refused because of backpressure.
 pub const BUSY_RETRY: Duration = Duration::from_millis(200);
 /// The delay before retrying a seal that failed on a full disk.
@@ -346,9 +346,9 @@ pub const BLOCK_FRONT_BYTES: usize = 16 * KIB;
 /// The maximum number of rows per block, which bounds blocks of empty lines.
 pub const BLOCK_ROWS_MAX: usize = 131_072;
 /// The minimum number of lines in a block that must share a template for it to be used.
-pub const TEMPLATE_ROWS_LEAST: u32 = 4;
+pub const TEMPLATE_ROWS_MIN: u32 = 4;
 /// The maximum number of templates per block, which follows from the minimum rows per template. Template numbers fit in two bytes.
-pub const TEMPLATES_MAX: usize = BLOCK_ROWS_MAX / TEMPLATE_ROWS_LEAST as usize;
+pub const TEMPLATES_MAX: usize = BLOCK_ROWS_MAX / TEMPLATE_ROWS_MIN as usize;
 /// The maximum number of variables per template.
 pub const TEMPLATE_VARIABLES_MAX: usize = 255;
 /// The maximum number of variable values in a block. Each takes at least one byte of its line, and all rows but the last fit in
@@ -358,37 +358,37 @@ pub const BLOCK_VALUES_MAX: usize = BLOCK_RAW_BYTES + TEMPLATE_VARIABLES_MAX;
 pub const BLOCK_FIELDS_MAX: usize = BLOCK_ROWS_MAX * (METADATA_FIELDS_MAX + 1);
 /// The maximum decompressed size of all columns of a block. The last record may exceed `BLOCK_RAW_BYTES`, and timestamps, lengths and
 /// streams come on top.
-pub const BLOCK_INFLATED_BYTES_MAX: usize = 64 * MIB;
+pub const BLOCK_DECOMPRESSED_BYTES_MAX: usize = 64 * MIB;
 /// The maximum raw bytes that a sealer keeps decompressed at once. A larger head is read in several passes.
 pub const SEAL_RAW_BYTES_MAX: usize = 64 * MIB;
 /// The raw size of a segment after its first compaction, and the size at which it is no longer compacted.
 ///
 /// Measured on one day of logs from 20 services, the size relative to `zstd -3` was 1.10 for segments of 0.5 MiB, 0.86 for 3 MiB, 0.77 for
 /// 17 MiB and 0.73 for 67 MiB. A restore keeps whole segments in memory.
-pub const MERGED_BYTES: (u64, u64) = (32 * MIB as u64, 128 * MIB as u64);
-/// A segment is compacted to the smaller size in `MERGED_BYTES` only if it grows by at least this factor.
-pub const MERGE_GROWTH_LEAST: u64 = 4;
+pub const COMPACTED_BYTES: (u64, u64) = (32 * MIB as u64, 128 * MIB as u64);
+/// A segment is compacted to the smaller size in `COMPACTED_BYTES` only if it grows by at least this factor.
+pub const COMPACTION_GROWTH_MIN: u64 = 4;
 /// The maximum number of input segments of one compaction. Each needs an open file and one block in memory.
-pub const MERGE_SEGMENTS_MAX: usize = 128;
+pub const COMPACTION_SEGMENTS_MAX: usize = 128;
 /// The number of segments compacted at once if a shard has too many, so that one compaction makes up for several further seals.
-pub const MERGE_SEGMENTS_LEAST: usize = 8;
+pub const COMPACTION_SEGMENTS_MIN: usize = 8;
 /// The number of segments in a shard above which they are compacted regardless of other work. With 16 shards, a query then checks 2,000
 /// files.
 pub const SEGMENTS_PER_SHARD: usize = 125;
 /// The maximum time between the newest records of segments that are compacted together. Retention may delete records this much later.
-pub const MERGE_WINDOW: Duration = Duration::from_secs(24 * 3600);
+pub const COMPACTION_WINDOW: Duration = Duration::from_secs(24 * 3600);
 /// The minimum number of segments that a shard's retained data spans, by time and by size. This sets the precision of retention.
-pub const MERGES_KEPT: u32 = 8;
+pub const RETAINED_SEGMENTS_MIN: u32 = 8;
 /// The number of tick messages between a leader's checks for compaction of an idle shard.
-pub const MERGE_TICKS: u64 = 5;
+pub const COMPACTION_TICKS: u64 = 5;
 /// The delay after a compaction failed with a disk error.
-pub const MERGE_RETRY: Duration = Duration::from_secs(300);
+pub const COMPACTION_RETRY: Duration = Duration::from_secs(300);
 /// The idle time after which a head is sealed even if it is neither old nor full. Queries read sealed blocks faster, and a restart replays
 /// less.
-pub const HEAD_REST: Duration = Duration::from_secs(20);
+pub const HEAD_IDLE: Duration = Duration::from_secs(20);
 /// The minimum raw size of a head that is sealed for being idle. Each seal also writes the idempotency keys, which is too costly for a
 /// trickle of records.
-pub const HEAD_REST_BYTES: u64 = 256 * KIB as u64;
+pub const HEAD_IDLE_BYTES_MIN: u64 = 256 * KIB as u64;
 /// The number of idempotency keys per immutable chunk. Snapshots share chunks instead of copying them.
 pub const KEYS_PER_CHUNK: usize = 4_096;
 /// The number of batches per chunk of a head. Readers share chunks instead of copying them.
@@ -404,7 +404,7 @@ pub const JOINED_RAW_BYTES_MAX: u64 = 16 * KIB as u64;
 /// The maximum number of sub-batches per entry. There is one for each request that the ingester coalesced.
 pub const SUB_BATCHES_MAX: usize = 1_024;
 /// How long, in shard time, a stream without new records counts as active once its tenant is at the stream limit.
-pub const STREAM_LIFE: Duration = Duration::from_secs(2 * 3600);
+pub const STREAM_TTL: Duration = Duration::from_secs(2 * 3600);
 /// The maximum number of tenants with active streams in one shard.
 pub const TENANTS_PER_SHARD_MAX: usize = 1_024;
 /// The maximum size of a value in a snapshot file. redb rounds value sizes up to a power of two.
@@ -423,15 +423,15 @@ pub const MEMORY_BYTES: u64 = 512 * MIB as u64;
 /// The minimum memory limit: enough for one request, its decompressed form and the queues of one peer.
 pub const MEMORY_BYTES_MIN: u64 = 128 * MIB as u64;
 /// Ingest requests get 1/N of a node's memory. A request is charged until a majority has stored it.
-pub const MEMORY_OF_REQUESTS: u64 = 4;
+pub const REQUEST_MEMORY_DIVISOR: u64 = 4;
 /// Queries get 1/N of the memory that is not for ingest requests.
-pub const MEMORY_OF_QUERIES: u64 = 3;
+pub const QUERY_MEMORY_DIVISOR: u64 = 3;
 /// Heads get 1/N of the memory that is not for ingest requests. Compressed, the lines that they may hold take a fifth of that.
-pub const MEMORY_OF_HEADS: u64 = 4;
+pub const HEAD_MEMORY_DIVISOR: u64 = 4;
 /// Idempotency keys get 1/N of the memory that is not for ingest requests. At 512 MiB, that covers the last million requests.
-pub const MEMORY_OF_KEYS: u64 = 6;
+pub const KEY_MEMORY_DIVISOR: u64 = 6;
 /// The minimum memory for ingest requests: the largest request, both as sent and decompressed.
-pub const REQUEST_MEMORY_BYTES_LEAST: u64 = (REQUEST_BYTES_MAX + REQUEST_INFLATED_BYTES_MAX) as u64;
+pub const REQUEST_MEMORY_BYTES_MIN: u64 = (REQUEST_BYTES_MAX + REQUEST_DECOMPRESSED_BYTES_MAX) as u64;
 
 // Retention and disk space.
 
@@ -452,7 +452,7 @@ pub const DISK_PERCENT: (u64, u64) = (85, 95);
 /// The free bytes above which the two thresholds of `DISK_PERCENT` do not apply. A WAL of the usual size fits several times.
 pub const DISK_FREE: (u64, u64) = (32 << 30, 4 << 30);
 /// The interval between checks of disk usage.
-pub const DISK_LOOK: Duration = Duration::from_secs(1);
+pub const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 // Snapshot transfers.
 
@@ -469,7 +469,7 @@ pub const TRANSFER_CHUNKS_IN_FLIGHT: usize = 2;
 /// latency well below twice its normal value. A lower rate slows re-replication and barely improves latency.
 pub const TRANSFER_BYTES_PER_SECOND: u64 = 24 * MIB as u64;
 /// How long after its last stored record a node counts as idle, which lifts the transfer rate limit.
-pub const TRANSFER_ALONE_AFTER: Duration = Duration::from_secs(1);
+pub const TRANSFER_UNTHROTTLED_AFTER: Duration = Duration::from_secs(1);
 /// The burst size of the transfer rate limit.
 pub const TRANSFER_BURST_BYTES: u64 = MIB as u64;
 /// The maximum number of shards that a node fetches at once. The others wait.
@@ -481,7 +481,7 @@ pub const TRANSFER_READS_MAX: usize = 4 * TRANSFERS_RUNNING_MAX * TRANSFER_CHUNK
 pub const TRANSFER_LEASE: Duration = Duration::from_secs(120);
 /// Like `TRANSFER_LEASE`, but after the replica has left the node, which cannot host the shard again until the files are deleted. An active
 /// transfer requests chunks more often than this.
-pub const TRANSFER_LEASE_LEFT: Duration = Duration::from_secs(20);
+pub const TRANSFER_LEASE_AFTER_REMOVAL: Duration = Duration::from_secs(20);
 /// The maximum number of leases that a node grants. A fetching node has one per shard.
 pub const TRANSFER_LEASES_MAX: usize = 64;
 /// The maximum number of segments in a snapshot that can be transferred, because its manifest is one message.
@@ -510,7 +510,7 @@ pub const TRANSFER_TICK: Duration = Duration::from_millis(250);
 /// A node's scrub rate over all shards. It is small compared with disk throughput, so foreground reads are not delayed.
 pub const SCRUB_BYTES_PER_SECOND: u64 = 16 * MIB as u64;
 /// The size of one scrub read, which bounds how long the shard's directory is locked.
-pub const SCRUB_PIECE_BYTES: usize = MIB;
+pub const SCRUB_CHUNK_BYTES: usize = MIB;
 /// The delay before a replica's first scrub round, because a starting node has more urgent reads.
 pub const SCRUB_FIRST_AFTER: Duration = Duration::from_secs(3);
 /// The pause between a replica's scrub rounds.
@@ -541,7 +541,7 @@ pub const BACKUP_URL_BYTES_MAX: usize = 4 * KIB;
 /// The maximum number of retries of a request to a bucket.
 pub const BACKUP_STORE_RETRIES: usize = 8;
 /// The maximum total time for those retries.
-pub const BACKUP_STORE_PATIENCE: Duration = Duration::from_secs(60);
+pub const BACKUP_STORE_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of shards that a backup reads concurrently. Each has one upload in progress, with a part of it in memory.
 pub const BACKUP_SHARDS_AT_ONCE: usize = 2;
 /// The size of a multipart upload part. Object stores require at least 5 MiB.
@@ -562,7 +562,7 @@ pub const BACKUP_SHARD_ATTEMPTS: u32 = 30;
 pub const BACKUP_SHARD_RETRY: Duration = Duration::from_secs(1);
 /// The number of attempts if a segment is damaged or missing and has no other replica. A retry helps if the node restarted and lost its
 /// leases.
-pub const BACKUP_UNFIT_ATTEMPTS: u32 = 3;
+pub const BACKUP_DAMAGED_ATTEMPTS: u32 = 3;
 /// The timeout for a backup. The next backup reuses the objects already uploaded.
 pub const BACKUP_RUN_MAX: Duration = Duration::from_secs(3 * 86_400);
 /// The maximum age at which a backup reuses an object that no manifest references.
@@ -574,7 +574,7 @@ pub const BACKUP_MANIFEST_BYTES_MAX: usize = 256 * MIB;
 /// The raw size at which a restore request is closed.
 pub const RESTORE_REQUEST_RAW_BYTES: usize = 2 * MIB;
 /// The number of shards that a restore reads concurrently. Each keeps one decompressed segment in memory, of up to twice the larger of
-/// `MERGED_BYTES`.
+/// `COMPACTED_BYTES`.
 pub const RESTORE_SHARDS_AT_ONCE: usize = 2;
 /// The maximum number of tenants or tokens per restore request. Each is one metadata command, and the client must not time out.
 pub const RESTORE_ACCESS_BATCH: usize = 32;
@@ -585,7 +585,7 @@ pub const ACCESS_APPLIED_WITHIN: Duration = Duration::from_secs(5);
 /// The polling interval during that wait.
 pub const ACCESS_APPLIED_POLL: Duration = Duration::from_millis(50);
 /// The interval at which a restore saves its progress.
-pub const RESTORE_NOTE_EVERY: Duration = Duration::from_secs(2);
+pub const RESTORE_PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 const _: () = assert!(BACKUP_REUSE_AGE.as_secs() + BACKUP_RUN_MAX.as_secs() < BACKUP_SAFETY.as_secs());
 const _: () =
@@ -602,7 +602,7 @@ const _: () = assert!(
         < BATCH_RAW_BYTES_MAX
 );
 const _: () =
-    assert!(REQUEST_ZSTD_WINDOW_LOG_MAX < 32 && 1 << REQUEST_ZSTD_WINDOW_LOG_MAX <= REQUEST_INFLATED_BYTES_MAX);
+    assert!(REQUEST_ZSTD_WINDOW_LOG_MAX < 32 && 1 << REQUEST_ZSTD_WINDOW_LOG_MAX <= REQUEST_DECOMPRESSED_BYTES_MAX);
 const _: () = assert!(FRAME_BYTES_MAX <= LINK_CREDIT_BYTES);
 const _: () = assert!(2 * (FRAME_BYTES_MAX + FRAME_OVERHEAD_BYTES) <= LINK_CREDIT_BYTES);
 const _: () = assert!(HELLO_BYTES_MAX + REFUSAL_BYTES_MAX < FRAME_BYTES_MAX);
@@ -623,7 +623,7 @@ const _: () = assert!(LABELS_MAX + METADATA_FIELDS_MAX < FIELDS_PER_RECORD_MAX);
 const _: () = assert!(QUERY_FANOUT_MAX * PARTIAL_BYTES_MAX <= QUERY_BYTES_MAX);
 const _: () = assert!(QUERY_NUMBERS_MAX * 32 <= QUERY_BYTES_MAX);
 const _: () = assert!(FIELD_VALUES_HELD_MAX * 9 + FIELDS_HELD_MAX * 256 < PARTIAL_BYTES_MAX);
-const _: () = assert!(FIELDS_PER_ANSWER.1 <= FIELDS_HELD_MAX && PATTERNS_PER_ANSWER <= PATTERNS_HELD_MAX / 2);
+const _: () = assert!(FIELDS_PER_RESULT.1 <= FIELDS_HELD_MAX && PATTERNS_PER_RESULT <= PATTERNS_HELD_MAX / 2);
 const _: () = assert!(QUERY_TEXT_BYTES_MAX < FORM_BYTES_MAX);
 const _: () = assert!(PARTIAL_BYTES_MAX < MESSAGE_BYTES_MAX);
 const _: () = assert!(HEARTBEAT_TICKS * 2 < ELECTION_TICKS);
@@ -641,34 +641,34 @@ const _: () = assert!(
     NODES_MAX * (96 + ADDRESS_BYTES_MAX)
         + FINGERPRINT_KEYS_MAX * (FINGERPRINT_KEY_BYTES_MAX + 16)
         + 2 * BUILD_VERSION_BYTES_MAX
-        + USAGE_TOLD_MAX * 33
+        + USAGE_ENTRIES_MAX * 33
         < HELLO_BYTES_MAX
 );
-const _: () = assert!(GOVERN_DEADLINE.as_millis() > 4 * ELECTION_TICKS as u128 * TICK.as_millis());
+const _: () = assert!(METADATA_COMMAND_DEADLINE.as_millis() > 4 * ELECTION_TICKS as u128 * TICK.as_millis());
 const _: () = assert!(REHOME_AFTER_BOUNDS.0.as_millis() > LINK_SUSPECT_AFTER.as_millis());
-const _: () = assert!(WAL_BYTES_MAX >= 4 * WAL_SEGMENT_BYTES);
-const _: () = assert!(WAL_SEGMENT_BYTES > 2 * WAL_GROUP_BYTES_MAX as u64);
+const _: () = assert!(WAL_BYTES_MAX >= 4 * WAL_FILE_BYTES);
+const _: () = assert!(WAL_FILE_BYTES > 2 * WAL_GROUP_BYTES_MAX as u64);
 const _: () = assert!(BATCH_ROWS_MAX <= BLOCK_ROWS_MAX);
 const _: () = assert!(TEMPLATES_MAX < u16::MAX as usize);
 const _: () = assert!(SEAL_RAW_BYTES_MAX >= 4 * BLOCK_RAW_BYTES);
 const _: () = assert!(SEALING_BYTES_MAX <= HEAD_BYTES_MAX);
 const _: () = assert!(JOINED_BATCHES < BATCHES_PER_CHUNK && JOINED_BYTES_MAX[0] < JOINED_BYTES_MAX[1]);
-const _: () = assert!(MERGED_BYTES.0 < MERGED_BYTES.1 && MERGE_SEGMENTS_LEAST < SEGMENTS_PER_SHARD);
-const _: () = assert!(MERGED_BYTES.0 <= HEAD_REST_BYTES * MERGE_SEGMENTS_MAX as u64);
-const _: () = assert!(HEAD_REST.as_secs() < HEAD_AGE_MAX.as_secs());
-const _: () = assert!(HELD_BACK_MAX.as_millis() * 2 < FORWARD_DEADLINE.as_millis());
-const _: () = assert!(HELD_BACK_MAX.as_millis() + BUSY_RETRY.as_millis() < UNAVAILABLE_AFTER.as_millis());
-const _: () = assert!(BLOCK_INFLATED_BYTES_MAX >= 4 * BLOCK_RAW_BYTES + BLOCK_ROWS_MAX * 40);
+const _: () = assert!(COMPACTED_BYTES.0 < COMPACTED_BYTES.1 && COMPACTION_SEGMENTS_MIN < SEGMENTS_PER_SHARD);
+const _: () = assert!(COMPACTED_BYTES.0 <= HEAD_IDLE_BYTES_MIN * COMPACTION_SEGMENTS_MAX as u64);
+const _: () = assert!(HEAD_IDLE.as_secs() < HEAD_AGE_MAX.as_secs());
+const _: () = assert!(THROTTLE_DELAY_MAX.as_millis() * 2 < FORWARD_DEADLINE.as_millis());
+const _: () = assert!(THROTTLE_DELAY_MAX.as_millis() + BUSY_RETRY.as_millis() < UNAVAILABLE_AFTER.as_millis());
+const _: () = assert!(BLOCK_DECOMPRESSED_BYTES_MAX >= 4 * BLOCK_RAW_BYTES + BLOCK_ROWS_MAX * 40);
 const _: () = assert!(WAL_RESERVE_BYTES >= 2 * WAL_PIN_BYTES_MAX);
 const _: () = assert!(WAL_RESERVE_BYTES > WAL_GROUP_BYTES_MAX as u64 + MIB as u64);
 const _: () = assert!(WAL_RESERVE_OP_BYTES_MAX < ENTRY_BYTES_MAX as u64);
-const _: () = assert!(REQUEST_BYTES_MAX <= REQUEST_INFLATED_BYTES_MAX);
+const _: () = assert!(REQUEST_BYTES_MAX <= REQUEST_DECOMPRESSED_BYTES_MAX);
 const _: () =
-    assert!(MEMORY_BYTES_MIN >= (REQUEST_BYTES_MAX + REQUEST_INFLATED_BYTES_MAX + LINK_QUEUE_BYTES_MAX) as u64);
+    assert!(MEMORY_BYTES_MIN >= (REQUEST_BYTES_MAX + REQUEST_DECOMPRESSED_BYTES_MAX + LINK_QUEUE_BYTES_MAX) as u64);
 const _: () = assert!(DISK_PERCENT.0 <= DISK_PERCENT.1 && DISK_PERCENT.1 <= 100);
 const _: () = assert!(LEASED_RETRY.as_millis() < TRANSFER_LEASE.as_millis());
-const _: () = assert!(TRANSFER_LEASE_LEFT.as_millis() < TRANSFER_LEASE.as_millis());
-const _: () = assert!(TRANSFER_LEASE_LEFT.as_millis() > TRANSFER_CHUNK_DEADLINE.as_millis());
+const _: () = assert!(TRANSFER_LEASE_AFTER_REMOVAL.as_millis() < TRANSFER_LEASE.as_millis());
+const _: () = assert!(TRANSFER_LEASE_AFTER_REMOVAL.as_millis() > TRANSFER_CHUNK_DEADLINE.as_millis());
 const _: () = assert!(MEMORY_BYTES >= MEMORY_BYTES_MIN && SHARDS <= SHARDS_MAX);
 const _: () = assert!(TRANSFER_CHUNK_BYTES <= FRAME_BYTES_MAX);
 const _: () = assert!(FILE_SYNC_BYTES.is_multiple_of(TRANSFER_CHUNK_BYTES as u64));

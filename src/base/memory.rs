@@ -3,7 +3,7 @@
 //! This module only plans the limits. It does not track usage.
 
 use crate::limits::{
-    MEMORY_OF_HEADS, MEMORY_OF_KEYS, MEMORY_OF_QUERIES, MEMORY_OF_REQUESTS, REQUEST_MEMORY_BYTES_LEAST,
+    HEAD_MEMORY_DIVISOR, KEY_MEMORY_DIVISOR, QUERY_MEMORY_DIVISOR, REQUEST_MEMORY_DIVISOR, REQUEST_MEMORY_BYTES_MIN,
 };
 
 /// A node's memory limits, in bytes. The remainder is for the process itself: code, links, segment indexes and blocks that are being
@@ -23,10 +23,10 @@ pub struct MemoryPlan {
 impl MemoryPlan {
     /// Returns the plan for a node with `memory_bytes` of memory. Requests always get enough for the largest request, even if memory is
     /// scarce.
-    pub fn of(memory_bytes: u64) -> Self {
-        let requests = (memory_bytes / MEMORY_OF_REQUESTS).max(REQUEST_MEMORY_BYTES_LEAST);
+    pub fn new(memory_bytes: u64) -> Self {
+        let requests = (memory_bytes / REQUEST_MEMORY_DIVISOR).max(REQUEST_MEMORY_BYTES_MIN);
         let rest = memory_bytes.saturating_sub(requests);
-        let (queries, heads, keys) = (rest / MEMORY_OF_QUERIES, rest / MEMORY_OF_HEADS, rest / MEMORY_OF_KEYS);
+        let (queries, heads, keys) = (rest / QUERY_MEMORY_DIVISOR, rest / HEAD_MEMORY_DIVISOR, rest / KEY_MEMORY_DIVISOR);
         Self { requests, queries, heads, keys }
     }
 
@@ -44,16 +44,16 @@ mod tests {
 
     #[test]
     fn the_default_memory_is_divided_among_its_uses() {
-        let plan = MemoryPlan::of(MEMORY_BYTES);
+        let plan = MemoryPlan::new(MEMORY_BYTES);
         assert_eq!(plan, MemoryPlan { requests: 128 * MIB, queries: 128 * MIB, heads: 96 * MIB, keys: 64 * MIB });
     }
 
     #[test]
     fn every_plan_leaves_memory_for_the_process() {
         for memory in [MEMORY_BYTES_MIN, 200 * MIB, 256 * MIB, MEMORY_BYTES, 64 << 30, u64::MAX] {
-            let plan = MemoryPlan::of(memory);
+            let plan = MemoryPlan::new(memory);
             assert!(plan.total() <= memory - memory / 16, "{memory}: {plan:?}");
-            assert!(plan.requests >= REQUEST_MEMORY_BYTES_LEAST && plan.keys > 0);
+            assert!(plan.requests >= REQUEST_MEMORY_BYTES_MIN && plan.keys > 0);
         }
     }
 }

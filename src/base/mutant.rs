@@ -315,11 +315,11 @@ pub const NAMES: &[&str] = &[
 ];
 
 /// The subset of [`NAMES`] that affects query evaluation. The naive evaluator can also detect these, without a cluster.
-pub const OF_QUERIES: &[&str] = NAMES.split_at(ExtractedOverStored as usize).1;
+pub const QUERY_MUTANTS: &[&str] = NAMES.split_at(ExtractedOverStored as usize).1;
 
-/// The subset of [`OF_QUERIES`] that only the naive evaluator detects, because they need many similar lines in a sealed block or queries
+/// The subset of [`QUERY_MUTANTS`] that only the naive evaluator detects, because they need many similar lines in a sealed block or queries
 /// that the cluster simulation does not send.
-pub const OF_BLOCKS: &[&str] = NAMES.split_at(SeamsUnchecked as usize).1;
+pub const BLOCK_MUTANTS: &[&str] = NAMES.split_at(SeamsUnchecked as usize).1;
 
 /// The error for an unknown mutant name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -331,14 +331,14 @@ pub struct UnknownMutant {
 /// The active mutant's index plus one, or zero if there is none.
 static PLANTED: AtomicUsize = AtomicUsize::new(0);
 
-fn named(name: &str) -> Result<Mutant, UnknownMutant> {
+fn by_name(name: &str) -> Result<Mutant, UnknownMutant> {
     let at = NAMES.iter().position(|known| *known == name);
     at.map(|at| ALL[at]).ok_or_else(|| UnknownMutant { name: name.to_owned() })
 }
 
 /// Activates the named mutant for the rest of the process, replacing any other.
 pub fn plant(name: &str) -> Result<(), UnknownMutant> {
-    PLANTED.store(named(name)? as usize + 1, Ordering::Relaxed);
+    PLANTED.store(by_name(name)? as usize + 1, Ordering::Relaxed);
     Ok(())
 }
 
@@ -354,11 +354,11 @@ mod tests {
     /// Converts `AckBeforeSync` to `ack-before-sync`.
     fn kebab(name: &str) -> String {
         let mut kebab = String::new();
-        for letter in name.chars() {
-            if letter.is_uppercase() && !kebab.is_empty() {
+        for character in name.chars() {
+            if character.is_uppercase() && !kebab.is_empty() {
                 kebab.push('-');
             }
-            kebab.push(letter.to_ascii_lowercase());
+            kebab.push(character.to_ascii_lowercase());
         }
         kebab
     }
@@ -368,7 +368,7 @@ mod tests {
         assert_eq!(NAMES.len(), ALL.len());
         for (at, mutant) in ALL.into_iter().enumerate() {
             assert_eq!((mutant as usize, NAMES[at]), (at, kebab(&format!("{mutant:?}")).as_str()));
-            assert_eq!(named(NAMES[at]), Ok(mutant));
+            assert_eq!(by_name(NAMES[at]), Ok(mutant));
         }
     }
 

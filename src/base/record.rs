@@ -115,8 +115,8 @@ pub struct Stream {
 impl Stream {
     /// Returns the memory addresses of the tenant and labels. Streams with the same addresses are equal, and streams with different
     /// addresses may be too.
-    pub fn place(&self) -> (usize, usize) {
-        (Arc::as_ptr(&self.tenant).addr(), self.labels.place())
+    pub fn address(&self) -> (usize, usize) {
+        (Arc::as_ptr(&self.tenant).addr(), self.labels.address())
     }
 
     /// Appends the stream's stored form, which all formats share: the tenant, the u32 label count, then each name and value. Each string is
@@ -159,9 +159,9 @@ pub fn put_text(into: &mut Vec<u8>, text: &str) {
 }
 
 fn take_u32(bytes: &mut &[u8]) -> Option<u32> {
-    let (head, rest) = bytes.split_first_chunk::<4>()?;
+    let (prefix, rest) = bytes.split_first_chunk::<4>()?;
     *bytes = rest;
-    Some(u32::from_le_bytes(*head))
+    Some(u32::from_le_bytes(*prefix))
 }
 
 fn take_text<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
@@ -189,7 +189,7 @@ pub struct Summary {
 
 impl Summary {
     /// Returns whether the records' time range overlaps `times`.
-    pub fn meets(&self, times: &RangeInclusive<i64>) -> bool {
+    pub fn overlaps(&self, times: &RangeInclusive<i64>) -> bool {
         self.max_timestamp >= *times.start() && self.min_timestamp <= *times.end()
     }
 }

@@ -13,18 +13,18 @@ use crate::matcher::Matcher;
 
 /// How long records are kept. The default is forever.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Policy {
+pub struct RetentionPolicy {
     /// A segment is dropped once its newest record is older than this.
     pub age: Option<Duration>,
     /// The oldest segments are dropped once one replica of a shard exceeds this many bytes.
     pub shard_bytes: Option<u64>,
     /// Shorter retention for some streams, enforced by hiding records from queries.
-    pub rules: Vec<Rule>,
+    pub rules: Vec<RetentionRule>,
 }
 
 /// A retention age for the streams that match a selector.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rule {
+pub struct RetentionRule {
     /// `None` applies to all tenants.
     pub tenant: Option<String>,
     pub matchers: Vec<Matcher>,
@@ -34,7 +34,7 @@ pub struct Rule {
 
 /// A filter for records that are still stored but hidden from queries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hidden {
+pub struct HiddenRecords {
     /// `None` applies to all tenants.
     pub tenant: Option<String>,
     pub matchers: Vec<Matcher>,
@@ -42,9 +42,9 @@ pub struct Hidden {
     pub before: i64,
 }
 
-impl Hidden {
+impl HiddenRecords {
     /// Returns filters that hide every stream except those that match all `matchers`.
-    pub fn but(matchers: &[Matcher]) -> Vec<Self> {
+    pub fn all_except(matchers: &[Matcher]) -> Vec<Self> {
         let hidden = |matcher: &Matcher| Self {
             tenant: None,
             matchers: vec![Matcher { op: matcher.op.negated(), ..matcher.clone() }],
@@ -54,7 +54,7 @@ impl Hidden {
     }
 }
 
-impl Policy {
+impl RetentionPolicy {
     /// Returns true if the policy ever drops segments.
     pub fn drops(&self) -> bool {
         self.age.is_some() || self.shard_bytes.is_some()
@@ -66,7 +66,7 @@ impl Policy {
     /// segment. A segment that is kept also keeps all later ones, whatever their age.
     ///
     /// `segments` are the remaining segments in offset order. `time` is shard time in milliseconds since the Unix epoch.
-    pub fn first_to_stay<'s>(
+    pub fn first_to_keep<'s>(
         &self,
         segments: impl Iterator<Item = &'s SegmentMeta> + Clone,
         time: u64,
@@ -95,8 +95,8 @@ impl Policy {
     }
 
     /// Returns the filters that the rules imply at `now`, in nanoseconds since the Unix epoch.
-    pub fn hidden(&self, now: i64) -> Vec<Hidden> {
-        let hidden = |Rule { tenant, matchers, age }: &Rule| Hidden {
+    pub fn hidden(&self, now: i64) -> Vec<HiddenRecords> {
+        let hidden = |RetentionRule { tenant, matchers, age }: &RetentionRule| HiddenRecords {
             tenant: tenant.clone(),
             matchers: matchers.clone(),
             before: before(now, *age),
@@ -130,15 +130,15 @@ mod tests {
         }
     }
 
-    fn policy(age: Option<u64>, shard_bytes: Option<u64>) -> Policy {
-        Policy { age: age.map(Duration::from_secs), shard_bytes, rules: Vec::new() }
+    fn policy(age: Option<u64>, shard_bytes: Option<u64>) -> RetentionPolicy {
+        RetentionPolicy { age: age.map(Duration::from_secs), shard_bytes, rules: Vec::new() }
     }
 
     #[test]
     fn segments_are_dropped_oldest_first_by_age_or_size() {
         let segments =
             [segment(0, 10 * SECOND, 5), segment(1, 30 * SECOND, 5), segment(2, 20 * SECOND, 5), segment(3, 90, 5)];
-        let first = |policy: Policy, time| policy.first_to_stay(segments.iter(), time).map(|first| first.0);
+        let first = |policy: RetentionPolicy, time| policy.first_to_keep(segments.iter(), time).map(|first| first.0);
         assert_eq!(first(policy(Some(20), None), 30_000), None, "exactly at the age limit");
         assert_eq!(first(policy(Some(20), None), 30_001), Some(10));
         assert_eq!(first(policy(Some(20), None), 50_001), Some(40));
@@ -151,13 +151,13 @@ mod tests {
             Some(20),
             "expired segments count towards the size reduction"
         );
-        assert_eq!(first(Policy::default(), u64::MAX), None);
+        assert_eq!(first(RetentionPolicy::default(), u64::MAX), None);
     }
 
     #[test]
     fn a_rule_hides_records_older_than_its_age() {
-        let rule = Rule { tenant: None, matchers: Vec::new(), age: Duration::from_secs(5) };
-        let policy = Policy { rules: vec![rule], ..policy(Some(60), None) };
+        let rule = RetentionRule { tenant: None, matchers: Vec::new(), age: Duration::from_secs(5) };
+        let policy = RetentionPolicy { rules: vec![rule], ..policy(Some(60), None) };
         assert_eq!(policy.hidden(7 * SECOND)[0].before, 2 * SECOND);
         assert_eq!(policy.oldest(7 * SECOND), Some(-53 * SECOND));
         assert_eq!(policy.hidden(i64::MIN)[0].before, i64::MIN);
@@ -172,7 +172,7 @@ mod tests {
             let segments: Vec<SegmentMeta> =
                 (0..).zip(&held).map(|(at, (newest, bytes))| segment(at, newest * SECOND, *bytes)).collect();
             let policy = policy(age, most);
-            let first = policy.first_to_stay(segments.iter(), now * 1_000).unwrap_or(Offset(0));
+            let first = policy.first_to_keep(segments.iter(), now * 1_000).unwrap_or(Offset(0));
             let (gone, left): (Vec<_>, Vec<_>) = segments.iter().partition(|segment| segment.to < first);
             let oldest = policy.oldest(i64::try_from(now).unwrap() * SECOND).unwrap_or(i64::MIN);
             let bytes = |segments: &[&SegmentMeta]| segments.iter().map(|segment| segment.bytes).sum::<u64>();
@@ -182,7 +182,7 @@ mod tests {
             if let Some(last) = gone.last() {
                 prop_assert!(last.max_timestamp < oldest || bytes(&left) + last.bytes > most);
             }
-            let again = policy.first_to_stay(left.into_iter(), now * 1_000);
+            let again = policy.first_to_keep(left.into_iter(), now * 1_000);
             prop_assert_eq!(again, None, "a second pass drops nothing");
         }
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed, xxh3_128};
 
-use crate::id::{Key, ShardId};
+use crate::id::{IdempotencyKey, ShardId};
 use crate::label::Labels;
 use crate::limits::{BATCH_RAW_BYTES_MAX, BATCH_ROWS_MAX, SHARDS_MAX};
 use crate::record::{Record, StreamRecords};
@@ -19,7 +19,7 @@ const FIELD_BYTES: usize = 8;
 
 /// The way that records are assigned to shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Strategy {
+pub enum RoutingStrategy {
     /// By a hash of the tenant and labels. A stream stays in one shard and keeps its order across requests.
     #[default]
     Hash,
@@ -33,11 +33,11 @@ pub enum Strategy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestKey {
     /// The key that shards remember.
-    pub key: Key,
+    pub key: IdempotencyKey,
     /// The xxh3-64 of the decompressed body. A request with a known key but a different body is refused.
     pub body_hash: u64,
     /// Whether the key was derived from the body, so that any identical body counts as a retry.
-    pub is_of_body: bool,
+    pub is_from_body: bool,
 }
 
 /// The inputs from which a request's key is derived.
@@ -54,32 +54,32 @@ pub struct KeySource<'a> {
     pub decisions: u64,
     /// Distinguishes identical chunks of one upload. 0 for a whole request.
     pub position: u64,
-    /// The value of `Preset::hash`.
+    /// The value of `DecodeOptions::hash`.
     pub preset: Option<u64>,
     /// Random bits, used if retries of the request cannot be recognized.
-    pub draw: u64,
+    pub random: u64,
 }
 
 impl RequestKey {
     /// Derives the key of a record that has its own id.
-    pub fn of_record(tenant: &str, key: &str) -> Key {
-        Key(xxh3_128(&[tenant.as_bytes(), &[0xff, b'r'], key.as_bytes()].concat()))
+    pub fn for_record(tenant: &str, key: &str) -> IdempotencyKey {
+        IdempotencyKey(xxh3_128(&[tenant.as_bytes(), &[0xff, b'r'], key.as_bytes()].concat()))
     }
 
     /// Derives the key of one stream, for a request whose streams are stored independently.
-    pub fn of_stream(&self, labels: &Labels) -> Key {
+    pub fn for_stream(&self, labels: &Labels) -> IdempotencyKey {
         let mut hash = Xxh3::new();
         hash.update(&self.key.0.to_le_bytes());
         for text in labels.iter().flat_map(|(name, value)| [name, value]) {
             hash.update(text.as_bytes());
             hash.update(&[0xff]);
         }
-        Key(hash.digest128())
+        IdempotencyKey(hash.digest128())
     }
 
     /// Derives the key for a part whose predecessor was refused. A shard accepts the parts of one key only in order.
-    pub fn of_detached_part(key: Key, part: u32) -> Key {
-        Key(xxh3_128(&[&key.0.to_le_bytes()[..], &part.to_le_bytes()].concat()))
+    pub fn for_detached_part(key: IdempotencyKey, part: u32) -> IdempotencyKey {
+        IdempotencyKey(xxh3_128(&[&key.0.to_le_bytes()[..], &part.to_le_bytes()].concat()))
     }
 
     /// Derives the key from the client's key if there is one, otherwise from the body if an identical body counts as a retry, and otherwise
@@ -89,11 +89,11 @@ impl RequestKey {
     /// build, and those parts must not be mistaken for duplicates.
     pub fn derive(source: &KeySource<'_>) -> Self {
         let body_hash = xxh3_64(source.body);
-        let draw = source.draw.to_le_bytes();
+        let random = source.random.to_le_bytes();
         let (kind, bytes) = match source.idempotency_key {
             Some(key) => (b'k', key.as_bytes()),
             None if source.equal_is_retry => (b'b', source.body),
-            None => (b'd', &draw[..]),
+            None => (b'd', &random[..]),
         };
         let mut hash = Xxh3::new();
         hash.update(source.tenant.as_bytes());
@@ -106,7 +106,7 @@ impl RequestKey {
         if source.position != 0 {
             hash.update(&source.position.to_le_bytes());
         }
-        Self { key: Key(hash.digest128()), body_hash, is_of_body: kind == b'b' }
+        Self { key: IdempotencyKey(hash.digest128()), body_hash, is_from_body: kind == b'b' }
     }
 }
 
@@ -124,11 +124,11 @@ pub struct RequestPart {
 /// Panics if `shards` is zero or above `SHARDS_MAX`.
 pub fn shard_of(tenant: &str, labels: &Labels, shards: u32) -> ShardId {
     assert!((1..=SHARDS_MAX).contains(&shards), "a cluster has between 1 and {SHARDS_MAX} shards");
-    place(xxh3_64_with_seed(tenant.as_bytes(), labels.hash()), shards)
+    shard_for_hash(xxh3_64_with_seed(tenant.as_bytes(), labels.hash()), shards)
 }
 
 /// Maps a hash to one of `shards` equal ranges.
-fn place(hash: u64, shards: u32) -> ShardId {
+fn shard_for_hash(hash: u64, shards: u32) -> ShardId {
     let at = (u128::from(hash) * u128::from(shards)) >> 64;
     ShardId(u32::try_from(at).expect("less than the number of shards"))
 }
@@ -142,39 +142,39 @@ fn place(hash: u64, shards: u32) -> ShardId {
 pub fn split(
     streams: Vec<StreamRecords>,
     tenant: &str,
-    key: Key,
+    key: IdempotencyKey,
     shards: u32,
-    strategy: Strategy,
+    strategy: RoutingStrategy,
     bytes_max: usize,
 ) -> Vec<RequestPart> {
     assert!(bytes_max <= BATCH_RAW_BYTES_MAX, "a part must fit in a sub-batch");
     assert!((1..=SHARDS_MAX).contains(&shards), "a cluster has between 1 and {SHARDS_MAX} shards");
     match strategy {
-        Strategy::Hash => {
-            let mut cutters = BTreeMap::new();
+        RoutingStrategy::Hash => {
+            let mut builders = BTreeMap::new();
             for stream in streams {
                 let shard = shard_of(tenant, &stream.labels, shards);
-                cutters.entry(shard).or_insert_with(|| Cutter::new(bytes_max)).push(stream);
+                builders.entry(shard).or_insert_with(|| PartBuilder::new(bytes_max)).push(stream);
             }
-            let numbered = cutters.into_iter().flat_map(|(shard, cutter)| {
-                let parts = cutter.finish().into_iter().zip(0..);
+            let numbered = builders.into_iter().flat_map(|(shard, builder)| {
+                let parts = builder.finish().into_iter().zip(0..);
                 parts.map(move |(streams, part)| RequestPart { shard, part, streams })
             });
             numbered.collect()
         }
-        Strategy::RoundRobin | Strategy::Random => {
-            let mut cutter = Cutter::new(bytes_max);
+        RoutingStrategy::RoundRobin | RoutingStrategy::Random => {
+            let mut builder = PartBuilder::new(bytes_max);
             for stream in streams {
-                cutter.push(stream);
+                builder.push(stream);
             }
-            deal(cutter.finish(), key, shards, strategy)
+            distribute(builder.finish(), key, shards, strategy)
         }
     }
 }
 
 /// Returns whether this or an earlier release might split a request into several parts for one shard. The split points then depend on the
 /// length of each `detected_level`, which differs between releases.
-pub fn may_be_cut(streams: &[StreamRecords], bytes_max: usize) -> bool {
+pub fn may_be_split(streams: &[StreamRecords], bytes_max: usize) -> bool {
     /// The difference in length between `critical` and `info`.
     const LEVEL_DIFFERENCE: usize = 4;
     let of_stream = |StreamRecords { labels, records }: &StreamRecords| {
@@ -185,15 +185,15 @@ pub fn may_be_cut(streams: &[StreamRecords], bytes_max: usize) -> bool {
 }
 
 /// Assigns each part a shard that depends only on the key and the part's number.
-fn deal(parts: Vec<Vec<StreamRecords>>, key: Key, shards: u32, strategy: Strategy) -> Vec<RequestPart> {
+fn distribute(parts: Vec<Vec<StreamRecords>>, key: IdempotencyKey, shards: u32, strategy: RoutingStrategy) -> Vec<RequestPart> {
     let bytes = key.0.to_le_bytes();
-    let start = place(xxh3_64(&bytes), shards).0;
+    let start = shard_for_hash(xxh3_64(&bytes), shards).0;
     let mut next = vec![0_u32; shards as usize];
     let mut dealt: Vec<RequestPart> = Vec::with_capacity(parts.len());
     for (streams, number) in parts.into_iter().zip(0_u32..) {
         let shard = match strategy {
-            Strategy::Random => place(xxh3_64_with_seed(&bytes, u64::from(number)), shards),
-            Strategy::Hash | Strategy::RoundRobin => ShardId((start + number % shards) % shards),
+            RoutingStrategy::Random => shard_for_hash(xxh3_64_with_seed(&bytes, u64::from(number)), shards),
+            RoutingStrategy::Hash | RoutingStrategy::RoundRobin => ShardId((start + number % shards) % shards),
         };
         let part = &mut next[shard.0 as usize];
         dealt.push(RequestPart { shard, part: *part, streams });
@@ -204,7 +204,7 @@ fn deal(parts: Vec<Vec<StreamRecords>>, key: Key, shards: u32, strategy: Strateg
 }
 
 /// Packs a sequence of records into parts, filling each in turn.
-struct Cutter {
+struct PartBuilder {
     bytes_max: usize,
     full: Vec<Vec<StreamRecords>>,
     open: Vec<StreamRecords>,
@@ -212,7 +212,7 @@ struct Cutter {
     rows: usize,
 }
 
-impl Cutter {
+impl PartBuilder {
     fn new(bytes_max: usize) -> Self {
         Self { bytes_max, full: Vec::new(), open: Vec::new(), bytes: 0, rows: 0 }
     }
@@ -272,7 +272,7 @@ mod tests {
 
     use super::*;
 
-    const STRATEGIES: [Strategy; 3] = [Strategy::Hash, Strategy::RoundRobin, Strategy::Random];
+    const STRATEGIES: [RoutingStrategy; 3] = [RoutingStrategy::Hash, RoutingStrategy::RoundRobin, RoutingStrategy::Random];
 
     fn labels(number: usize) -> Labels {
         Labels::new([("app", number.to_string())])
@@ -300,14 +300,14 @@ mod tests {
     #[test]
     fn a_request_may_be_split_if_longer_levels_would_not_fit_in_one_part() {
         let sent = streams(&[vec![100; 10]]);
-        let parts = |bytes_max| split(sent.clone(), "fake", Key(1), 1, Strategy::Hash, bytes_max).len();
+        let parts = |bytes_max| split(sent.clone(), "fake", IdempotencyKey(1), 1, RoutingStrategy::Hash, bytes_max).len();
         let least = (1..).find(|bytes_max| parts(*bytes_max) == 1).unwrap();
-        assert!(may_be_cut(&sent, least + 39) && !may_be_cut(&sent, least + 40));
+        assert!(may_be_split(&sent, least + 39) && !may_be_split(&sent, least + 40));
     }
 
     #[test]
     fn a_record_larger_than_the_part_size_gets_its_own_part() {
-        let parts = split(streams(&[vec![10, 5_000, 10, 10]]), "fake", Key(1), 1, Strategy::Hash, 1_000);
+        let parts = split(streams(&[vec![10, 5_000, 10, 10]]), "fake", IdempotencyKey(1), 1, RoutingStrategy::Hash, 1_000);
         let lengths = |part: &RequestPart| part.streams.iter().map(|stream| stream.records.len()).sum::<usize>();
         assert_eq!(parts.iter().map(lengths).collect::<Vec<_>>(), [1, 1, 2]);
         assert_eq!(parts.iter().map(|part| part.part).collect::<Vec<_>>(), [0, 1, 2]);
@@ -321,7 +321,7 @@ mod tests {
             lengths in lengths(), key: u128, shards in 1_u32..20, strategy in 0_usize..3,
         ) {
             let sent = streams(&lengths);
-            let parts = split(sent.clone(), "fake", Key(key), shards, STRATEGIES[strategy], BATCH_RAW_BYTES_MAX);
+            let parts = split(sent.clone(), "fake", IdempotencyKey(key), shards, STRATEGIES[strategy], BATCH_RAW_BYTES_MAX);
             let mut next = vec![0; shards as usize];
             for part in &parts {
                 prop_assert_eq!(part.part, next[part.shard.0 as usize], "contiguous from 0");
@@ -343,7 +343,7 @@ mod tests {
                     let times: Vec<i64> = here.flat_map(|(_, s)| s.records.iter().map(|r| r.timestamp)).collect();
                     prop_assert!(times.is_sorted());
                 }
-                if STRATEGIES[strategy] == Strategy::Hash {
+                if STRATEGIES[strategy] == RoutingStrategy::Hash {
                     let home = shard_of("fake", &stream.labels, shards);
                     prop_assert!(of_stream.iter().all(|(part, _)| part.shard == home));
                 }
@@ -352,7 +352,7 @@ mod tests {
 
         #[test]
         fn a_retry_produces_the_same_shards_and_parts(lengths in lengths(), key: u128, strategy in 0_usize..3) {
-            let split = || split(streams(&lengths), "fake", Key(key), 16, STRATEGIES[strategy], BATCH_RAW_BYTES_MAX);
+            let split = || split(streams(&lengths), "fake", IdempotencyKey(key), 16, STRATEGIES[strategy], BATCH_RAW_BYTES_MAX);
             prop_assert_eq!(split(), split());
         }
     }
@@ -360,7 +360,7 @@ mod tests {
     #[test]
     fn a_part_has_a_bounded_number_of_rows() {
         let parts =
-            split(streams(&[vec![0; BATCH_ROWS_MAX * 2 + 1]]), "fake", Key(1), 1, Strategy::Hash, BATCH_RAW_BYTES_MAX);
+            split(streams(&[vec![0; BATCH_ROWS_MAX * 2 + 1]]), "fake", IdempotencyKey(1), 1, RoutingStrategy::Hash, BATCH_RAW_BYTES_MAX);
         assert!(parts.len() >= 3);
     }
 
@@ -372,7 +372,7 @@ mod tests {
                 records: vec![Record { timestamp: at, line: "x".into(), metadata: Vec::new() }],
             })
             .collect();
-        for part in split(streams, "fake", Key(1), 1, Strategy::Hash, BATCH_RAW_BYTES_MAX) {
+        for part in split(streams, "fake", IdempotencyKey(1), 1, RoutingStrategy::Hash, BATCH_RAW_BYTES_MAX) {
             let bytes: usize = part.streams.iter().map(|stream| stream.labels.raw_bytes()).sum();
             assert!(bytes <= BATCH_RAW_BYTES_MAX);
         }
@@ -396,7 +396,7 @@ mod tests {
 
     #[test]
     fn round_robin_spreads_parts_evenly() {
-        let parts = split(streams(&[vec![100_000; 32]]), "fake", Key(7), 4, Strategy::RoundRobin, BATCH_RAW_BYTES_MAX);
+        let parts = split(streams(&[vec![100_000; 32]]), "fake", IdempotencyKey(7), 4, RoutingStrategy::RoundRobin, BATCH_RAW_BYTES_MAX);
         let mut counts = [0; 4];
         for part in &parts {
             counts[part.shard.0 as usize] += 1;
@@ -413,7 +413,7 @@ mod tests {
             decisions: 0,
             position: 0,
             preset: None,
-            draw: 9,
+            random: 9,
         }
     }
 
@@ -427,10 +427,10 @@ mod tests {
         let (first, second) = (of(source(b"x", Some("k"))), of(source(b"y", Some("k"))));
         assert!(first.key == second.key && first.body_hash != second.body_hash);
         let untimed = of(KeySource { equal_is_retry: false, ..source(b"x", None) });
-        let drawn_again = of(KeySource { equal_is_retry: false, draw: 10, ..source(b"x", None) });
-        assert!(untimed.key != drawn_again.key && !untimed.is_of_body && of(source(b"x", None)).is_of_body);
+        let drawn_again = of(KeySource { equal_is_retry: false, random: 10, ..source(b"x", None) });
+        assert!(untimed.key != drawn_again.key && !untimed.is_from_body && of(source(b"x", None)).is_from_body);
         let untimed = of(KeySource { equal_is_retry: false, ..source(b"x", Some("k")) });
-        assert!(untimed == first && !first.is_of_body);
+        assert!(untimed == first && !first.is_from_body);
     }
 
     #[test]

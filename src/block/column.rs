@@ -37,15 +37,15 @@ use millpond_base::record::Stream;
 
 use super::BlockError;
 use super::fields::{FieldsEncoder, read_names};
-use super::frame::{Column, Container, Deflate, Head};
+use super::frame::{Column, BlockContainer, BlockWriter, BlockHeader};
 use super::minutes;
-use super::planes::{Layout, Planes};
-use super::rows::Metadata;
-use super::text::{self, Line, TextEncoder};
+use super::planes::{PlaneLayout, BytePlanes};
+use super::rows::RowMetadata;
+use super::text::{self, LineInput, TextEncoder};
 
 /// Accumulates the header statistics and stream runs that both formats store.
 #[derive(Debug, Default)]
-struct Spans {
+struct HeaderBuilder {
     /// Pairs of stream index and row count, in row order.
     runs: Vec<(u32, u32)>,
     streams_used: u32,
@@ -54,7 +54,7 @@ struct Spans {
     raw: u64,
 }
 
-impl Spans {
+impl HeaderBuilder {
     fn push(&mut self, stream: u32, offset: u64, timestamp: i64) {
         match self.runs.last_mut() {
             Some((current, rows)) if *current == stream => *rows += 1,
@@ -71,7 +71,7 @@ impl Spans {
     }
 
     /// Returns the header and the encoded streams and runs columns, and resets the builder.
-    fn finish(&mut self, kind: u8, streams: &[Stream]) -> (Head, Vec<u8>, Vec<u8>) {
+    fn finish(&mut self, kind: u8, streams: &[Stream]) -> (BlockHeader, Vec<u8>, Vec<u8>) {
         let Self { runs, streams_used, span, rows, raw } = std::mem::take(self);
         assert!(rows as usize <= BLOCK_ROWS_MAX, "a block of {rows} rows exceeds the row limit");
         assert!(streams_used as usize <= streams.len(), "a row refers to a stream that is not in the block");
@@ -84,15 +84,15 @@ impl Spans {
         }
         let streams = u32::try_from(streams.len()).expect("no more streams than rows");
         let raw_bytes = raw;
-        let head = Head { kind, rows, streams, first_offset, last_offset, min_timestamp, max_timestamp, raw_bytes };
-        (head, stream_bytes, run_bytes)
+        let header = BlockHeader { kind, rows, streams, first_offset, last_offset, min_timestamp, max_timestamp, raw_bytes };
+        (header, stream_bytes, run_bytes)
     }
 }
 
 /// Builds the columns of a batch. Reused across batches.
 #[derive(Debug, Default)]
 pub(super) struct BatchColumns {
-    spans: Spans,
+    spans: HeaderBuilder,
     times: Vec<u8>,
     lengths: Vec<u8>,
     fields: Vec<u8>,
@@ -145,8 +145,8 @@ impl BatchColumns {
     ///
     /// # Panics
     /// If there are no rows or more than `BLOCK_ROWS_MAX`, or if a stream index is out of range.
-    pub(super) fn finish(&mut self, kind: u8, streams: &[Stream], deflate: &mut Deflate) -> Vec<u8> {
-        let (head, stream_bytes, runs) = self.spans.finish(kind, streams);
+    pub(super) fn finish(&mut self, kind: u8, streams: &[Stream], compressor: &mut BlockWriter) -> Vec<u8> {
+        let (header, stream_bytes, runs) = self.spans.finish(kind, streams);
         let mut columns: Vec<(Column, &[u8])> =
             vec![(Column::Streams, &stream_bytes), (Column::Runs, &runs), (Column::Times, &self.times)];
         if !self.names.is_empty() {
@@ -155,7 +155,7 @@ impl BatchColumns {
             columns.push((Column::Values, &self.values));
         }
         columns.extend([(Column::Lengths, self.lengths.as_slice()), (Column::Lines, &self.lines)]);
-        let block = deflate.block(&head, &columns);
+        let block = compressor.block(&header, &columns);
         self.clear();
         block
     }
@@ -171,7 +171,7 @@ impl BatchColumns {
 /// Builds the columns of a sealed block. Reused across blocks.
 #[derive(Debug)]
 pub(super) struct SealedColumns {
-    spans: Spans,
+    spans: HeaderBuilder,
     times: Vec<i64>,
     offsets: Vec<u8>,
     last_offset: u64,
@@ -182,7 +182,7 @@ pub(super) struct SealedColumns {
 impl SealedColumns {
     pub(super) fn new() -> Self {
         Self {
-            spans: Spans::default(),
+            spans: HeaderBuilder::default(),
             times: Vec::new(),
             offsets: Vec::new(),
             last_offset: 0,
@@ -197,7 +197,7 @@ impl SealedColumns {
         stream: u32,
         offset: u64,
         timestamp: i64,
-        line: Line<'_>,
+        line: LineInput<'_>,
         metadata: impl Iterator<Item = (&'a [u8], &'a [u8])>,
     ) {
         self.spans.push(stream, offset, timestamp);
@@ -221,25 +221,25 @@ impl SealedColumns {
     ///
     /// # Panics
     /// If there are no rows or more than `BLOCK_ROWS_MAX`, or if a stream index is out of range.
-    pub(super) fn finish(&mut self, kind: u8, streams: &[Stream], deflate: &mut Deflate) -> Vec<u8> {
+    pub(super) fn finish(&mut self, kind: u8, streams: &[Stream], compressor: &mut BlockWriter) -> Vec<u8> {
         let (times, noise) = put_times(&self.times, &self.spans.runs);
         let minutes = minutes::write(&self.times, &self.spans.runs);
         let ids = self.text.ids();
         let fields = self.fields.write(&self.spans.runs);
-        let (head, stream_bytes, runs) = self.spans.finish(kind, streams);
+        let (header, stream_bytes, runs) = self.spans.finish(kind, streams);
         let mut columns: Vec<(Column, &[u8])> = vec![(Column::Streams, &stream_bytes), (Column::Runs, &runs)];
         columns.extend(fields);
         columns.extend(self.text.write());
         columns.extend([
             (Column::Times, times.as_slice()),
-            (Column::TimesNoise, &noise),
+            (Column::TimesIncompressible, &noise),
             (Column::Offsets, &self.offsets),
             (Column::Minutes, &minutes),
         ]);
         // Put short columns first, so that a single read fetches most of what every search needs.
-        columns.sort_by_key(|(_, bytes)| bytes.len() > SHORT);
+        columns.sort_by_key(|(_, bytes)| bytes.len() > SHORT_COLUMN_BYTES);
         columns.push((Column::Ids, &ids));
-        let block = deflate.block(&head, &columns);
+        let block = compressor.block(&header, &columns);
         self.times.clear();
         self.offsets.clear();
         self.last_offset = 0;
@@ -250,11 +250,11 @@ impl SealedColumns {
 }
 
 /// A column of precomputed counts is omitted if it would take more than one byte per this many rows.
-pub(super) const ROWS_A_BYTE: usize = 4;
+pub(super) const MIN_ROWS_PER_COUNT_BYTE: usize = 4;
 
 /// The maximum uncompressed size of a short column. Every piece of a split column is longer than this, so that the stable sort keeps the
 /// pieces in order.
-pub(super) const SHORT: usize = 4 << 10;
+pub(super) const SHORT_COLUMN_BYTES: usize = 4 << 10;
 
 fn greatest_common_divisor(mut a: u64, mut b: u64) -> u64 {
     while b > 0 {
@@ -265,46 +265,46 @@ fn greatest_common_divisor(mut a: u64, mut b: u64) -> u64 {
 
 /// Encodes the timestamps. Returns the compressible and the incompressible column. `runs` gives each stream's row count.
 fn put_times(times: &[i64], runs: &[(u32, u32)]) -> (Vec<u8>, Vec<u8>) {
-    let (mut steps, mut firsts, mut row) = (Vec::with_capacity(times.len()), Vec::new(), 0);
+    let (mut deltas, mut firsts, mut row) = (Vec::with_capacity(times.len()), Vec::new(), 0);
     for (_, rows) in runs {
         let run = &times[row..row + *rows as usize];
         put(&mut firsts, zigzag(run[0]));
-        steps.push(0);
-        steps.extend(run.windows(2).map(|pair| pair[1].wrapping_sub(pair[0]).cast_unsigned()));
+        deltas.push(0);
+        deltas.extend(run.windows(2).map(|pair| pair[1].wrapping_sub(pair[0]).cast_unsigned()));
         row += run.len();
     }
     let unit =
-        steps.iter().fold(0, |unit, step| if unit == 1 { 1 } else { greatest_common_divisor(unit, *step) }).max(1);
+        deltas.iter().fold(0, |unit, step| if unit == 1 { 1 } else { greatest_common_divisor(unit, *step) }).max(1);
     if unit > 1 {
-        steps.iter_mut().for_each(|step| *step /= unit);
+        deltas.iter_mut().for_each(|step| *step /= unit);
     }
-    let mut planes = Planes::default();
-    let layout = planes.put(&steps);
-    let mut out = Vec::with_capacity(planes.packed.len() + 16);
+    let mut planes = BytePlanes::default();
+    let layout = planes.put(&deltas);
+    let mut out = Vec::with_capacity(planes.compressible.len() + 16);
     put(&mut out, unit);
-    out.extend([layout.bytes, layout.noise]);
+    out.extend([layout.bytes, layout.incompressible_mask]);
     out.append(&mut firsts);
-    out.append(&mut planes.packed);
-    (out, planes.noise)
+    out.append(&mut planes.compressible);
+    (out, planes.incompressible)
 }
 
 /// Decodes the timestamps of a sealed block.
-pub(super) fn read_times(block: &Container, runs: &[(u32, Range<u32>)]) -> Result<Vec<i64>, BlockError> {
+pub(super) fn read_times(block: &BlockContainer, runs: &[(u32, Range<u32>)]) -> Result<Vec<i64>, BlockError> {
     let malformed = || BlockError::Malformed { part: "times" };
     let bytes = block.column(Column::Times)?;
-    let mut reader = Reader(&bytes);
+    let mut reader = ColumnReader(&bytes);
     let unit = reader.varint().ok_or_else(malformed)?;
-    let layout = reader.byte().zip(reader.byte()).and_then(|(bytes, noise)| Layout::new(bytes, noise));
+    let layout = reader.byte().zip(reader.byte()).and_then(|(bytes, noise)| PlaneLayout::new(bytes, noise));
     let layout = layout.ok_or_else(malformed)?;
     let firsts = runs.iter().map(|_| reader.signed()).collect::<Option<Vec<i64>>>().ok_or_else(malformed)?;
-    let noise = block.column(Column::TimesNoise)?;
-    let rows = block.head.rows as usize;
-    let steps = layout.read(reader.0, &noise, rows).ok_or_else(malformed)?;
+    let noise = block.column(Column::TimesIncompressible)?;
+    let rows = block.header.rows as usize;
+    let deltas = layout.read(reader.0, &noise, rows).ok_or_else(malformed)?;
     let mut times = Vec::with_capacity(rows);
     for ((_, run), first) in runs.iter().zip(firsts) {
         let mut time = first;
         let mut ascend = true;
-        steps.each(run.start as usize..run.end as usize, |step| {
+        deltas.each(run.start as usize..run.end as usize, |step| {
             let next = time.wrapping_add(step.wrapping_mul(unit).cast_signed());
             ascend &= next >= time;
             time = next;
@@ -319,30 +319,30 @@ pub(super) fn read_times(block: &Container, runs: &[(u32, Range<u32>)]) -> Resul
 }
 
 /// Decodes the streams column.
-pub(super) fn streams(block: &Container) -> Result<Vec<Stream>, BlockError> {
+pub(super) fn streams(block: &BlockContainer) -> Result<Vec<Stream>, BlockError> {
     let bytes = block.column(Column::Streams)?;
     let mut rest = &*bytes;
     let malformed = || BlockError::Malformed { part: "streams" };
     let mut streams = Vec::new();
-    for _ in 0..block.head.streams {
+    for _ in 0..block.header.streams {
         streams.push(Stream::decode_from(&mut rest).ok_or_else(malformed)?);
     }
     if rest.is_empty() { Ok(streams) } else { Err(malformed()) }
 }
 
 /// Decodes the lines of a batch. Returns each line's end offset and the concatenated text.
-pub(super) fn read_lines(block: &Container) -> Result<(Vec<u32>, String), BlockError> {
+pub(super) fn read_lines(block: &BlockContainer) -> Result<(Vec<u32>, String), BlockError> {
     let malformed = |part| BlockError::Malformed { part };
     let lengths = block.column(Column::Lengths)?;
     let text = String::from_utf8(Vec::from(block.column(Column::Lines)?)).map_err(|_| malformed("lines"))?;
-    let ends = read_ends(&lengths, block.head.rows as usize, &text).ok_or(malformed("lengths"))?;
+    let ends = read_ends(&lengths, block.header.rows as usize, &text).ok_or(malformed("lengths"))?;
     Ok((ends, text))
 }
 
 /// Checks the timestamps against the header's time range, which readers use to skip blocks. If `ascend` is set, only the first and last row
 /// of each run are examined.
 pub(super) fn check_times(
-    head: &Head,
+    header: &BlockHeader,
     times: &[i64],
     runs: &[(u32, Range<u32>)],
     ascend: bool,
@@ -353,7 +353,7 @@ pub(super) fn check_times(
     } else {
         times.iter().min().zip(times.iter().max())
     };
-    if span == Some((&head.min_timestamp, &head.max_timestamp)) {
+    if span == Some((&header.min_timestamp, &header.max_timestamp)) {
         Ok(())
     } else {
         Err(BlockError::Malformed { part: "times" })
@@ -361,25 +361,25 @@ pub(super) fn check_times(
 }
 
 /// Decodes the runs column into stream indexes and row ranges, in row order.
-pub(super) fn runs(block: &Container) -> Result<Vec<(u32, Range<u32>)>, BlockError> {
-    read_runs(&block.column(Column::Runs)?, &block.head).ok_or(BlockError::Malformed { part: "runs" })
+pub(super) fn runs(block: &BlockContainer) -> Result<Vec<(u32, Range<u32>)>, BlockError> {
+    read_runs(&block.column(Column::Runs)?, &block.header).ok_or(BlockError::Malformed { part: "runs" })
 }
 
-fn read_runs(bytes: &[u8], head: &Head) -> Option<Vec<(u32, Range<u32>)>> {
-    let mut reader = Reader(bytes);
+fn read_runs(bytes: &[u8], header: &BlockHeader) -> Option<Vec<(u32, Range<u32>)>> {
+    let mut reader = ColumnReader(bytes);
     let (mut runs, mut end) = (Vec::new(), 0);
     while !reader.0.is_empty() {
-        let stream = u32::try_from(reader.varint()?).ok().filter(|stream| *stream < head.streams)?;
-        let rows = u32::try_from(reader.varint()?).ok().filter(|rows| *rows > 0 && *rows <= head.rows - end)?;
+        let stream = u32::try_from(reader.varint()?).ok().filter(|stream| *stream < header.streams)?;
+        let rows = u32::try_from(reader.varint()?).ok().filter(|rows| *rows > 0 && *rows <= header.rows - end)?;
         runs.push((stream, end..end + rows));
         end += rows;
     }
-    (end == head.rows).then_some(runs)
+    (end == header.rows).then_some(runs)
 }
 
 /// Decodes a column of signed deltas.
-pub(super) fn read_steps(bytes: &[u8], rows: usize) -> Option<Vec<i64>> {
-    let mut reader = Reader(bytes);
+pub(super) fn read_deltas(bytes: &[u8], rows: usize) -> Option<Vec<i64>> {
+    let mut reader = ColumnReader(bytes);
     let mut out = Vec::with_capacity(rows);
     let mut last = 0_i64;
     for _ in 0..rows {
@@ -398,7 +398,7 @@ fn read_ends(bytes: &[u8], rows: usize, text: &str) -> Option<Vec<u32>> {
 
 /// Decodes `count` varint lengths into cumulative end offsets.
 pub(super) fn read_lengths(bytes: &[u8], count: usize) -> Option<Vec<u32>> {
-    let mut reader = Reader(bytes);
+    let mut reader = ColumnReader(bytes);
     let mut end = 0_u32;
     let mut ends = Vec::with_capacity(count);
     for _ in 0..count {
@@ -409,19 +409,19 @@ pub(super) fn read_lengths(bytes: &[u8], count: usize) -> Option<Vec<u32>> {
 }
 
 /// Decodes the metadata of a batch.
-pub(super) fn read_metadata(block: &Container) -> Result<Metadata, BlockError> {
+pub(super) fn read_metadata(block: &BlockContainer) -> Result<RowMetadata, BlockError> {
     let malformed = |part| BlockError::Malformed { part };
     let (names, fields) = (block.column(Column::Names)?, block.column(Column::Fields)?);
     let values = String::from_utf8(Vec::from(block.column(Column::Values)?)).map_err(|_| malformed("values"))?;
     if fields.is_empty() && names.is_empty() && values.is_empty() {
-        return Ok(Metadata::default());
+        return Ok(RowMetadata::default());
     }
-    read_fields(&names, &fields, values, block.head.rows as usize).ok_or(malformed("fields"))
+    read_fields(&names, &fields, values, block.header.rows as usize).ok_or(malformed("fields"))
 }
 
-fn read_fields(names: &[u8], fields: &[u8], values: String, rows: usize) -> Option<Metadata> {
-    let mut out = Metadata { names: read_names(names)?, values, ..Metadata::default() };
-    let mut reader = Reader(fields);
+fn read_fields(names: &[u8], fields: &[u8], values: String, rows: usize) -> Option<RowMetadata> {
+    let mut out = RowMetadata { names: read_names(names)?, values, ..RowMetadata::default() };
+    let mut reader = ColumnReader(fields);
     let mut end = 0_u32;
     out.ends.reserve(rows);
     for _ in 0..rows {
@@ -454,9 +454,9 @@ pub(super) fn unzigzag(value: u64) -> i64 {
     (value >> 1).cast_signed() ^ -((value & 1).cast_signed())
 }
 
-pub(super) struct Reader<'a>(pub(super) &'a [u8]);
+pub(super) struct ColumnReader<'a>(pub(super) &'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> ColumnReader<'a> {
     pub(super) fn byte(&mut self) -> Option<u8> {
         let (byte, rest) = self.0.split_first()?;
         self.0 = rest;

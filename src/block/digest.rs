@@ -15,7 +15,7 @@ use super::rows::Rows;
 use super::values::SLACK;
 
 /// The number of rows serialized before any is hashed. Reading bytes right after writing them in small pieces stalls the CPU.
-const HASHED_TOGETHER: usize = 32;
+const HASH_BATCH_ROWS: usize = 32;
 
 /// Computes the digest of `rows`, which must include metadata. `line` appends a row's line on demand, so the lines need not be held in
 /// memory.
@@ -30,9 +30,9 @@ pub(super) fn digest<E>(rows: &Rows, mut line: impl FnMut(usize, &mut Vec<u8>) -
     let streams: Vec<u128> = streams.collect();
     let names: Vec<(Vec<u8>, usize)> = metadata.names.iter().map(|name| padded(name)).collect();
     let (mut sum, mut ends, mut field, mut value) = (0_u128, Vec::new(), 0, 0);
-    for first in (0..rows.len()).step_by(HASHED_TOGETHER) {
+    for first in (0..rows.len()).step_by(HASH_BATCH_ROWS) {
         bytes.clear();
-        for row in first..rows.len().min(first + HASHED_TOGETHER) {
+        for row in first..rows.len().min(first + HASH_BATCH_ROWS) {
             let mut fixed = [0; 36];
             fixed[..16].copy_from_slice(&streams[rows.stream[row] as usize].to_le_bytes());
             fixed[16..24].copy_from_slice(&rows.offset[row].to_le_bytes());

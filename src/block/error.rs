@@ -1,13 +1,13 @@
 //! Errors from reading blocks. A block that fails to decode is corrupt, and another replica should have an intact one.
 
-use millpond_base::class::Class;
+use millpond_base::class::ErrorClass;
 
 /// An error from reading or decoding a block.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BlockError {
     /// The block is truncated.
     #[error("block is truncated: {have} of {need} bytes")]
-    Cut { have: usize, need: usize },
+    Truncated { have: usize, need: usize },
     /// The data is not a block, or is the wrong kind of block.
     #[error("not a block of kind {kind}")]
     NotABlock {
@@ -41,10 +41,10 @@ pub enum BlockError {
 
 impl BlockError {
     /// Corruption can be retried on another replica. An unsupported version or a disk error needs an operator.
-    pub fn class(&self) -> Class {
+    pub fn class(&self) -> ErrorClass {
         match self {
-            Self::Version { .. } | Self::Storage { .. } => Class::Fatal,
-            Self::Cut { .. } | Self::NotABlock { .. } | Self::Checksum { .. } | Self::Malformed { .. } => Class::Retry,
+            Self::Version { .. } | Self::Storage { .. } => ErrorClass::Fatal,
+            Self::Truncated { .. } | Self::NotABlock { .. } | Self::Checksum { .. } | Self::Malformed { .. } => ErrorClass::Retry,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The structured metadata of a sealed block.
 //!
-//! A row's *schema* (`Form`) is its ordered list of field names. Each field of each schema is stored as a column of values, so a filter on
+//! A row's *schema* (`FieldSchema`) is its ordered list of field names. Each field of each schema is stored as a column of values, so a filter on
 //! a field examines each distinct value only once.
 //!
 //! In addition to the value columns, a block has these. All are omitted if no row has metadata.
@@ -17,56 +17,56 @@
 use std::cell::OnceCell;
 use std::ops::Range;
 
-use millpond_base::limits::{BLOCK_FIELDS_MAX, BLOCK_INFLATED_BYTES_MAX};
+use millpond_base::limits::{BLOCK_FIELDS_MAX, BLOCK_DECOMPRESSED_BYTES_MAX};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::column::{Reader, put};
-use super::frame::{Column, Container};
-use super::kinds::{self, Kinds};
-use super::numbering::Numbering;
-use super::picked::Picked;
-use super::rows::Metadata;
-use super::tallies::{self, Tallies};
-use super::values::{self, Cursor, FEW_VALUES, Interner, Shape, Stored, Stores, TextsIn, Value, Values};
-use super::{BlockError, once};
+use super::column::{ColumnReader, put};
+use super::frame::{Column, BlockContainer};
+use super::grouping::{self, RowGrouping};
+use super::intern_table::InternTable;
+use super::selection::RowSelection;
+use super::rows::RowMetadata;
+use super::value_counts::{self, ValueCounts};
+use super::values::{self, EncodingCursor, FEW_VALUES, Interner, ValueEncoding, ValuesReader, ValuesEncoder, StringStorage, PackedValue, VariableValues};
+use super::{BlockError, get_or_try_init};
 
 /// The columns that hold field values.
-static VALUES: values::Columns = values::Columns {
-    of: [Column::FieldShapes, Column::FieldNumbers, Column::FieldNoise, Column::FieldIndexes, Column::FieldHex],
-    texts: TextsIn::Whole(Column::FieldLengths, Column::FieldTexts),
+static VALUES: values::ValueColumns = values::ValueColumns {
+    of: [Column::FieldEncodings, Column::FieldNumbers, Column::FieldIncompressible, Column::FieldIndexes, Column::FieldHex],
+    texts: StringStorage::Whole(Column::FieldLengths, Column::FieldTexts),
 };
 
 /// Encodes the metadata of a sealed block. Its buffers are reused across blocks.
 #[derive(Debug, Default)]
 pub(super) struct FieldsEncoder {
     names: Vec<Box<[u8]>>,
-    known_names: Numbering,
+    known_names: InternTable,
     /// For each schema, its field name indexes and its rows.
-    forms: Vec<(Vec<u32>, Vec<u32>)>,
-    known_forms: Numbering,
+    schemas: Vec<(Vec<u32>, Vec<u32>)>,
+    known_schemas: InternTable,
     /// Each row's schema number.
-    of: Vec<u32>,
+    row_schemas: Vec<u32>,
     /// The index in `values` of each row's first field.
     firsts: Vec<u32>,
-    values: Vec<Value>,
+    values: Vec<PackedValue>,
     interner: Interner,
     row: Vec<u32>,
-    written: Written,
+    written: EncodedFieldColumns,
 }
 
 #[derive(Debug)]
-struct Written {
+struct EncodedFieldColumns {
     names: Vec<u8>,
-    forms: Vec<u8>,
-    kinds: Vec<u8>,
-    values: Stores,
-    tallies: tallies::Encoder,
+    schemas: Vec<u8>,
+    row_schemas: Vec<u8>,
+    values: ValuesEncoder,
+    value_counts: value_counts::ValueCountsEncoder,
 }
 
-impl Default for Written {
+impl Default for EncodedFieldColumns {
     fn default() -> Self {
-        let [names, forms, kinds] = [const { Vec::new() }; 3];
-        Self { names, forms, kinds, values: Stores::new(&VALUES), tallies: tallies::Encoder::default() }
+        let [names, schemas, row_schemas] = [const { Vec::new() }; 3];
+        Self { names, schemas, row_schemas, values: ValuesEncoder::new(&VALUES), value_counts: value_counts::ValueCountsEncoder::default() }
     }
 }
 
@@ -78,24 +78,24 @@ impl FieldsEncoder {
         self.row.clear();
         for (name, value) in metadata {
             bytes += name.len() + value.len();
-            let name = self.name(name);
+            let name = self.intern_name(name);
             self.row.push(name);
             self.values.push(self.interner.value(value, value.len()));
         }
-        let form = self.form();
-        self.forms[form as usize].1.push(self.of.len() as u32);
-        self.of.push(form);
+        let form = self.intern_schema();
+        self.schemas[form as usize].1.push(self.row_schemas.len() as u32);
+        self.row_schemas.push(form);
         bytes
     }
 
     /// Interns a field name. Tries the previous row's field at the same position first, which usually matches.
-    fn name(&mut self, name: &[u8]) -> u32 {
-        let last = self.of.last().and_then(|form| self.forms[*form as usize].0.get(self.row.len()).copied());
+    fn intern_name(&mut self, name: &[u8]) -> u32 {
+        let last = self.row_schemas.last().and_then(|form| self.schemas[*form as usize].0.get(self.row.len()).copied());
         if let Some(last) = last.filter(|last| *self.names[*last as usize] == *name) {
             return last;
         }
         let Self { names, known_names, .. } = self;
-        let (number, new) = known_names.number(xxh3_64(name), |number| *names[number as usize] == *name);
+        let (number, new) = known_names.intern(xxh3_64(name), |number| *names[number as usize] == *name);
         if new {
             names.push(name.into());
         }
@@ -103,22 +103,22 @@ impl FieldsEncoder {
     }
 
     /// Interns the schema in `self.row` and returns its number.
-    fn form(&mut self) -> u32 {
-        let Self { forms, known_forms, of, row, .. } = self;
-        if let Some(last) = of.last().filter(|last| forms[**last as usize].0.iter().eq(&*row)) {
+    fn intern_schema(&mut self) -> u32 {
+        let Self { schemas, known_schemas, row_schemas, row, .. } = self;
+        if let Some(last) = row_schemas.last().filter(|last| schemas[**last as usize].0.iter().eq(&*row)) {
             return *last;
         }
         let bytes: Vec<u8> = row.iter().flat_map(|name| name.to_le_bytes()).collect();
-        let (number, new) = known_forms.number(xxh3_64(&bytes), |number| forms[number as usize].0 == *row);
+        let (number, new) = known_schemas.intern(xxh3_64(&bytes), |number| schemas[number as usize].0 == *row);
         if new {
-            forms.push((row.clone(), Vec::new()));
+            schemas.push((row.clone(), Vec::new()));
         }
         number
     }
 
     /// Encodes the metadata columns. `runs` gives each stream's row count.
     pub(super) fn write(&mut self, runs: &[(u32, u32)]) -> Vec<(Column, &[u8])> {
-        let Self { names, forms, of, firsts, values, interner, written, .. } = self;
+        let Self { names, schemas, row_schemas: of, firsts, values, interner, written, .. } = self;
         if names.is_empty() {
             return Vec::new();
         }
@@ -126,67 +126,67 @@ impl FieldsEncoder {
             put(&mut written.names, name.len() as u64);
             written.names.extend_from_slice(name);
         }
-        kinds::put(&mut written.kinds, of, forms.len());
-        written.tallies.begin(of.len());
-        let is_only = forms.len() == 1;
+        grouping::put(&mut written.row_schemas, of, schemas.len());
+        written.value_counts.begin(of.len());
+        let is_only = schemas.len() == 1;
         let mut column = Vec::new();
-        for (names, rows) in forms {
-            put(&mut written.forms, rows.len() as u64);
-            put(&mut written.forms, names.len() as u64);
-            names.iter().for_each(|name| put(&mut written.forms, u64::from(*name)));
-            written.tallies.form(rows, runs, is_only);
+        for (names, rows) in schemas {
+            put(&mut written.schemas, rows.len() as u64);
+            put(&mut written.schemas, names.len() as u64);
+            names.iter().for_each(|name| put(&mut written.schemas, u64::from(*name)));
+            written.value_counts.start_schema(rows, runs, is_only);
             for field in 0..names.len() {
                 column.clear();
                 column.extend(rows.iter().map(|row| values[firsts[*row as usize] as usize + field]));
                 if let Some((of, words)) = written.values.put(&column, interner.pool()) {
-                    written.tallies.field(of, words);
+                    written.value_counts.field(of, words);
                 }
             }
         }
-        let Written { names, forms, kinds, values, tallies } = written;
+        let EncodedFieldColumns { names, schemas, row_schemas, values, value_counts } = written;
         let mut columns = values.write();
-        columns.extend([(Column::Names, names.as_slice()), (Column::Forms, forms), (Column::FormOf, kinds)]);
-        columns.push((Column::Tallies, tallies.bytes()));
+        columns.extend([(Column::Names, names.as_slice()), (Column::Schemas, schemas), (Column::SchemaOf, row_schemas)]);
+        columns.push((Column::ValueCounts, value_counts.bytes()));
         columns
     }
 
     pub(super) fn clear(&mut self) {
-        let Self { names, known_names, forms, known_forms, of, firsts, values, interner, row, written } = self;
+        let Self { names, known_names, schemas, known_schemas, row_schemas: of, firsts, values, interner, row, written } = self;
         names.clear();
-        forms.clear();
-        [known_names, known_forms].into_iter().for_each(|known| known.begin(0));
+        schemas.clear();
+        [known_names, known_schemas].into_iter().for_each(|known| known.reset(0));
         [of, firsts, row].into_iter().for_each(Vec::clear);
         values.clear();
         interner.clear();
-        let Written { names, forms, kinds, values, tallies: _ } = written;
-        [names, forms, kinds].into_iter().for_each(Vec::clear);
+        let EncodedFieldColumns { names, schemas, row_schemas, values, value_counts: _ } = written;
+        [names, schemas, row_schemas].into_iter().for_each(Vec::clear);
         values.clear();
     }
 }
 
 /// An ordered list of field names, shared by a group of rows.
 #[derive(Debug)]
-pub(super) struct Form {
+pub(super) struct FieldSchema {
     /// Name indexes, in the order the fields were sent.
     pub(super) names: Vec<u32>,
     pub(super) rows: usize,
-    pub(super) shapes: Vec<Shape>,
+    pub(super) encodings: Vec<ValueEncoding>,
 }
 
 /// Reads the metadata of a sealed block. Values are decoded lazily.
 #[derive(Debug)]
-pub(super) struct Fields {
-    block: Container,
+pub(super) struct FieldsReader {
+    block: BlockContainer,
     names: Vec<Box<str>>,
-    pub(super) forms: Vec<Form>,
-    pub(super) values: Stored,
-    kinds: OnceCell<Kinds>,
+    pub(super) schemas: Vec<FieldSchema>,
+    pub(super) values: ValuesReader,
+    grouping: OnceCell<RowGrouping>,
 }
 
 /// The values of one field of a schema, either still encoded or fully decoded.
-enum Field<'a> {
-    Stored(Values<'a>),
-    Unpacked(Vec<Value>),
+enum FieldValues<'a> {
+    Encoded(VariableValues<'a>),
+    Decoded(Vec<PackedValue>),
 }
 
 pub(super) fn malformed() -> BlockError {
@@ -195,7 +195,7 @@ pub(super) fn malformed() -> BlockError {
 
 /// Decodes the names column.
 pub(super) fn read_names(bytes: &[u8]) -> Option<Vec<Box<str>>> {
-    let mut reader = Reader(bytes);
+    let mut reader = ColumnReader(bytes);
     let mut names = Vec::new();
     while !reader.0.is_empty() {
         let len = usize::try_from(reader.varint()?).ok()?;
@@ -204,108 +204,108 @@ pub(super) fn read_names(bytes: &[u8]) -> Option<Vec<Box<str>>> {
     Some(names)
 }
 
-fn read_forms(bytes: &[u8], names: usize) -> Option<Vec<Form>> {
-    let mut reader = Reader(bytes);
+fn read_schemas(bytes: &[u8], names: usize) -> Option<Vec<FieldSchema>> {
+    let mut reader = ColumnReader(bytes);
     let mut forms = Vec::new();
     while !reader.0.is_empty() {
         let rows = u32::try_from(reader.varint()?).ok()? as usize;
         let fields = usize::try_from(reader.varint()?).ok().filter(|fields| *fields <= reader.0.len())?;
         let name = |_| u32::try_from(reader.varint()?).ok().filter(|name| (*name as usize) < names);
-        forms.push(Form { names: (0..fields).map(name).collect::<Option<_>>()?, rows, shapes: Vec::new() });
+        forms.push(FieldSchema { names: (0..fields).map(name).collect::<Option<_>>()?, rows, encodings: Vec::new() });
     }
     Some(forms)
 }
 
-impl Fields {
+impl FieldsReader {
     /// Reads the names, schemas and value encodings. Returns `None` if no row has metadata.
-    pub(super) fn open(block: &Container) -> Result<Option<Self>, BlockError> {
+    pub(super) fn open(block: &BlockContainer) -> Result<Option<Self>, BlockError> {
         let names = read_names(&block.column(Column::Names)?).ok_or_else(malformed)?;
-        let forms = block.column(Column::Forms)?;
+        let forms = block.column(Column::Schemas)?;
         if names.is_empty() && forms.is_empty() {
             return Ok(None);
         }
-        let mut forms = read_forms(&forms, names.len()).ok_or_else(malformed)?;
-        let values = Stored::new(block, &VALUES);
-        let mut cursor = Cursor::new(&values)?;
+        let mut schemas = read_schemas(&forms, names.len()).ok_or_else(malformed)?;
+        let values = ValuesReader::new(block, &VALUES);
+        let mut cursor = EncodingCursor::new(&values)?;
         let (mut rows, mut fields) = (0, 0);
-        for form in &mut forms {
+        for form in &mut schemas {
             rows += form.rows;
             fields += form.rows * form.names.len();
             // Limit the decoded size, because a tiny column can encode a huge number of values.
-            if rows > block.head.rows as usize || fields > BLOCK_FIELDS_MAX {
+            if rows > block.header.rows as usize || fields > BLOCK_FIELDS_MAX {
                 return Err(malformed());
             }
-            form.shapes = form.names.iter().map(|_| cursor.shape(form.rows)).collect::<Result<_, _>>()?;
+            form.encodings = form.names.iter().map(|_| cursor.next_encoding(form.rows)).collect::<Result<_, _>>()?;
         }
-        if rows != block.head.rows as usize || !cursor.is_at_end() {
+        if rows != block.header.rows as usize || !cursor.is_at_end() {
             return Err(malformed());
         }
-        Ok(Some(Self { block: block.clone(), names, forms, values, kinds: OnceCell::new() }))
+        Ok(Some(Self { block: block.clone(), names, schemas, values, grouping: OnceCell::new() }))
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
         self.names.iter().map(|name| &**name)
     }
 
-    pub(super) fn name(&self, form: &Form, field: usize) -> &str {
+    pub(super) fn name(&self, form: &FieldSchema, field: usize) -> &str {
         &self.names[form.names[field] as usize]
     }
 
     pub(super) fn rows(&self) -> usize {
-        self.block.head.rows as usize
+        self.block.header.rows as usize
     }
 
     /// Returns each row's schema and its rank within that schema.
-    pub(super) fn kinds(&self) -> Result<&Kinds, BlockError> {
-        once(&self.kinds, || {
-            let counts: Vec<u32> = self.forms.iter().map(|form| form.rows as u32).collect();
-            Kinds::read(self.block.column(Column::FormOf)?, self.rows(), &counts)
+    pub(super) fn grouping(&self) -> Result<&RowGrouping, BlockError> {
+        get_or_try_init(&self.grouping, || {
+            let counts: Vec<u32> = self.schemas.iter().map(|form| form.rows as u32).collect();
+            RowGrouping::read(self.block.column(Column::SchemaOf)?, self.rows(), &counts)
         })
     }
 
-    /// Returns the precomputed value counts per stream run. `told` selects one field per schema, or `None` for that schema's plain row
+    /// Returns the precomputed value counts per stream run. `selected_fields` selects one field per schema, or `None` for that schema's plain row
     /// count. Returns `None` if the block does not store these counts.
-    pub(super) fn tallies(
+    pub(super) fn value_counts(
         &self,
         runs: &[(u32, Range<u32>)],
-        told: &[Option<usize>],
-    ) -> Result<Option<Tallies>, BlockError> {
-        let bytes = self.block.column(Column::Tallies)?;
-        if bytes.is_empty() { Ok(None) } else { Tallies::read(&bytes, runs, &self.forms, told).ok_or_else(malformed) }
+        selected_fields: &[Option<usize>],
+    ) -> Result<Option<ValueCounts>, BlockError> {
+        let bytes = self.block.column(Column::ValueCounts)?;
+        if bytes.is_empty() { Ok(None) } else { ValueCounts::read(&bytes, runs, &self.schemas, selected_fields).ok_or_else(malformed) }
     }
 
     /// Decodes the metadata of the selected rows.
-    pub(super) fn read(&self, rows: &Picked) -> Result<Metadata, BlockError> {
-        let kinds = self.kinds()?;
-        let mut open: Vec<Option<Vec<Field<'_>>>> = self.forms.iter().map(|_| None).collect();
-        let (mut out, mut values) = (Metadata { names: self.names.clone(), ..Metadata::default() }, Vec::new());
+    pub(super) fn read(&self, rows: &RowSelection) -> Result<RowMetadata, BlockError> {
+        let kinds = self.grouping()?;
+        let mut open: Vec<Option<Vec<FieldValues<'_>>>> = self.schemas.iter().map(|_| None).collect();
+        let (mut out, mut values) = (RowMetadata { names: self.names.clone(), ..RowMetadata::default() }, Vec::new());
         let (are_many, mut pool) = (rows.len() * FEW_VALUES >= self.rows(), Vec::new());
         out.ends.reserve(rows.len());
-        out.fields.reserve(rows.len() * self.forms.iter().map(|form| form.names.len()).min().unwrap_or(0));
+        out.fields.reserve(rows.len() * self.schemas.iter().map(|form| form.names.len()).min().unwrap_or(0));
         for row in rows.iter() {
-            let (number, rank) = (kinds.of(row), kinds.rank(row));
-            let form = &self.forms[number];
+            let (number, rank) = (kinds.group(row), kinds.rank(row));
+            let form = &self.schemas[number];
             let fields = match &mut open[number] {
                 Some(fields) => fields,
                 fields => {
-                    let open = |shape: &Shape| {
+                    let open = |shape: &ValueEncoding| {
                         let values = shape.open(&self.values, form.rows)?;
                         if !are_many {
-                            return Ok(Field::Stored(values));
+                            return Ok(FieldValues::Encoded(values));
                         }
                         let mut all = Vec::with_capacity(form.rows);
-                        values.unpack(&mut pool, &mut all).map(|()| Field::Unpacked(all))
+                        values.decode_all(&mut pool, &mut all).map(|()| FieldValues::Decoded(all))
                     };
-                    fields.insert(form.shapes.iter().map(open).collect::<Result<_, _>>()?)
+                    fields.insert(form.encodings.iter().map(open).collect::<Result<_, _>>()?)
                 }
             };
             for (name, field) in form.names.iter().zip(fields) {
                 match field {
-                    Field::Stored(field) => field.write(rank, &mut values)?,
-                    Field::Unpacked(field) => field[rank].write(&pool, &mut values),
+                    FieldValues::Encoded(field) => field.write(rank, &mut values)?,
+                    FieldValues::Decoded(field) => field[rank].write(&pool, &mut values),
                 }
                 // Limit the decoded size, which can be far larger than the encoded size.
-                let end = u32::try_from(values.len()).ok().filter(|end| *end as usize <= BLOCK_INFLATED_BYTES_MAX);
+                let end = u32::try_from(values.len()).ok().filter(|end| *end as usize <= BLOCK_DECOMPRESSED_BYTES_MAX);
                 out.fields.push((*name, end.ok_or_else(malformed)?));
             }
             out.ends.push(out.fields.len() as u32);

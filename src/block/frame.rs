@@ -27,25 +27,25 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millpond_base::limits::{
-    BATCH_RAW_BYTES_MAX, BLOCK_FRAME_RAW_BYTES_MAX, BLOCK_FRONT_BYTES, BLOCK_INFLATED_BYTES_MAX, BLOCK_ROWS_MAX,
+    BATCH_RAW_BYTES_MAX, BLOCK_FRAME_RAW_BYTES_MAX, BLOCK_FRONT_BYTES, BLOCK_DECOMPRESSED_BYTES_MAX, BLOCK_ROWS_MAX,
 };
 use millpond_base::mutant;
 use zstd::zstd_safe::CParameter;
 
-use super::{BlockError, once};
+use super::{BlockError, get_or_try_init};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"MPBK");
 const VERSION: u8 = 3;
-const HEAD: usize = 64;
-const ENTRY: usize = 16;
+const HEADER_BYTES: usize = 64;
+const DIRECTORY_ENTRY_BYTES: usize = 16;
 /// The offset of the header checksum.
-const SUM: usize = 60;
+const HEADER_CHECKSUM_OFFSET: usize = 60;
 /// The minimum frame size to compress. Below this, the zstd header outweighs the savings.
-const COMPRESS_FROM: usize = 64;
+const MIN_FRAME_BYTES_TO_COMPRESS: usize = 64;
 /// The minimum block size to compress. For a single-record request, compression would cost more than all other processing. If many such
 /// batches arrive, they are joined and compressed then.
-const PACK_FROM: usize = 1 << 10;
-const AS_IS: u8 = 0;
+const MIN_BLOCK_BYTES_TO_COMPRESS: usize = 1 << 10;
+const UNCOMPRESSED: u8 = 0;
 const ZSTD: u8 = 1;
 
 /// Identifies the column that a frame belongs to.
@@ -60,13 +60,13 @@ pub(super) enum Column {
     Fields = 6,
     Values = 7,
     Lines = 8,
-    TimesNoise = 9,
+    TimesIncompressible = 9,
     Offsets = 10,
-    Forms = 11,
-    FormOf = 12,
-    FieldShapes = 13,
+    Schemas = 11,
+    SchemaOf = 12,
+    FieldEncodings = 13,
     FieldNumbers = 14,
-    FieldNoise = 15,
+    FieldIncompressible = 15,
     FieldIndexes = 16,
     FieldHex = 17,
     FieldLengths = 18,
@@ -75,25 +75,25 @@ pub(super) enum Column {
     TemplateOf = 21,
     RawLengths = 22,
     Raw = 23,
-    Shapes = 24,
+    Encodings = 24,
     Numbers = 25,
-    Noise = 26,
+    Incompressible = 26,
     Indexes = 27,
     Hex = 28,
     TextTemplates = 29,
     TextTemplateOf = 30,
     TextRawLengths = 31,
     TextRaw = 32,
-    TextShapes = 33,
+    TextEncodings = 33,
     TextNumbers = 34,
-    TextNoise = 35,
+    TextIncompressible = 35,
     TextIndexes = 36,
     TextHex = 37,
     WordLengths = 38,
     Words = 39,
     Ids = 40,
     Minutes = 41,
-    Tallies = 42,
+    ValueCounts = 42,
 }
 
 impl Column {
@@ -107,13 +107,13 @@ impl Column {
         Self::Fields,
         Self::Values,
         Self::Lines,
-        Self::TimesNoise,
+        Self::TimesIncompressible,
         Self::Offsets,
-        Self::Forms,
-        Self::FormOf,
-        Self::FieldShapes,
+        Self::Schemas,
+        Self::SchemaOf,
+        Self::FieldEncodings,
         Self::FieldNumbers,
-        Self::FieldNoise,
+        Self::FieldIncompressible,
         Self::FieldIndexes,
         Self::FieldHex,
         Self::FieldLengths,
@@ -122,25 +122,25 @@ impl Column {
         Self::TemplateOf,
         Self::RawLengths,
         Self::Raw,
-        Self::Shapes,
+        Self::Encodings,
         Self::Numbers,
-        Self::Noise,
+        Self::Incompressible,
         Self::Indexes,
         Self::Hex,
         Self::TextTemplates,
         Self::TextTemplateOf,
         Self::TextRawLengths,
         Self::TextRaw,
-        Self::TextShapes,
+        Self::TextEncodings,
         Self::TextNumbers,
-        Self::TextNoise,
+        Self::TextIncompressible,
         Self::TextIndexes,
         Self::TextHex,
         Self::WordLengths,
         Self::Words,
         Self::Ids,
         Self::Minutes,
-        Self::Tallies,
+        Self::ValueCounts,
     ];
 
     fn name(self) -> &'static str {
@@ -153,13 +153,13 @@ impl Column {
             Self::Fields => "fields",
             Self::Values => "values",
             Self::Lines => "lines",
-            Self::TimesNoise => "incompressible times",
+            Self::TimesIncompressible => "incompressible times",
             Self::Offsets => "offsets",
-            Self::Forms => "field schemas",
-            Self::FormOf => "schema of each row",
-            Self::FieldShapes => "field encodings",
+            Self::Schemas => "field schemas",
+            Self::SchemaOf => "schema of each row",
+            Self::FieldEncodings => "field encodings",
             Self::FieldNumbers => "field numbers",
-            Self::FieldNoise => "incompressible field bytes",
+            Self::FieldIncompressible => "incompressible field bytes",
             Self::FieldIndexes => "field indexes",
             Self::FieldHex => "field hex",
             Self::FieldLengths => "field lengths",
@@ -168,37 +168,37 @@ impl Column {
             Self::TemplateOf => "template of each row",
             Self::RawLengths => "raw lengths",
             Self::Raw => "raw",
-            Self::Shapes => "encodings",
+            Self::Encodings => "encodings",
             Self::Numbers => "numbers",
-            Self::Noise => "incompressible bytes",
+            Self::Incompressible => "incompressible bytes",
             Self::Indexes => "indexes",
             Self::Hex => "hex",
             Self::TextTemplates => "string templates",
             Self::TextTemplateOf => "template of each string",
             Self::TextRawLengths => "raw string lengths",
             Self::TextRaw => "raw strings",
-            Self::TextShapes => "string encodings",
+            Self::TextEncodings => "string encodings",
             Self::TextNumbers => "string numbers",
-            Self::TextNoise => "incompressible string bytes",
+            Self::TextIncompressible => "incompressible string bytes",
             Self::TextIndexes => "string indexes",
             Self::TextHex => "string hex",
             Self::WordLengths => "word lengths",
             Self::Words => "words",
             Self::Ids => "ids",
             Self::Minutes => "minutes",
-            Self::Tallies => "value counts",
+            Self::ValueCounts => "value counts",
         }
     }
 
     /// Returns true if the column holds random-looking bytes that are not worth compressing.
-    fn is_noise(self) -> bool {
-        matches!(self, Self::TimesNoise | Self::FieldNoise | Self::Noise | Self::TextNoise | Self::Ids)
+    fn is_incompressible(self) -> bool {
+        matches!(self, Self::TimesIncompressible | Self::FieldIncompressible | Self::Incompressible | Self::TextIncompressible | Self::Ids)
     }
 }
 
 /// The decoded block header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct BlockHeader {
     pub(super) kind: u8,
     pub(super) rows: u32,
     pub(super) streams: u32,
@@ -216,7 +216,7 @@ struct Frame {
     at: usize,
     stored: usize,
     raw: usize,
-    sum: u32,
+    checksum: u32,
 }
 
 /// Random access to a block that is not held in memory.
@@ -224,23 +224,23 @@ pub trait BlockBytes: Send + Sync + fmt::Debug {
     /// Fills `into` with the bytes at offset `at` of the block.
     ///
     /// # Errors
-    /// `BlockError::Cut` if the range extends past the block, and `BlockError::Storage` if the disk read fails.
+    /// `BlockError::Truncated` if the range extends past the block, and `BlockError::Storage` if the disk read fails.
     fn read_at(&self, at: usize, into: &mut [u8]) -> Result<(), BlockError>;
 }
 
 /// The bytes of a block: a prefix in memory, and a reader for the rest unless the prefix is the whole block.
 #[derive(Clone, Debug)]
-struct Source {
+struct BlockSource {
     front: Bytes,
     rest: Option<Arc<dyn BlockBytes>>,
 }
 
-impl Source {
+impl BlockSource {
     fn read(&self, at: usize, len: usize) -> Result<Bytes, BlockError> {
         match &self.rest {
-            Some(place) if at + len > self.front.len() => {
+            Some(reader) if at + len > self.front.len() => {
                 let mut bytes = vec![0; len];
-                place.read_at(at, &mut bytes)?;
+                reader.read_at(at, &mut bytes)?;
                 Ok(bytes.into())
             }
             Some(_) | None => Ok(self.front.slice(at..at + len)),
@@ -250,43 +250,43 @@ impl Source {
 
 /// Returns the uncompressed size from a block's header without validating it, or 0 if the header is incomplete.
 pub(super) fn raw_bytes(block: &[u8]) -> u64 {
-    block.first_chunk::<HEAD>().map_or(0, |head| u64_at(head, 48))
+    block.first_chunk::<HEADER_BYTES>().map_or(0, |header| u64_at(header, 48))
 }
 
 /// A block with a validated header and directory.
 #[derive(Clone, Debug)]
-pub(super) struct Container {
-    source: Source,
-    pub(super) head: Head,
+pub(super) struct BlockContainer {
+    source: BlockSource,
+    pub(super) header: BlockHeader,
     frames: Arc<[Frame]>,
 }
 
-impl Container {
+impl BlockContainer {
     /// Opens an in-memory block, validating its header and directory but no frames.
     pub(super) fn open(bytes: Bytes, kind: u8) -> Result<Self, BlockError> {
         let len = bytes.len();
-        Self::read(Source { front: bytes, rest: None }, len, kind)
+        Self::read(BlockSource { front: bytes, rest: None }, len, kind)
     }
 
     /// Like `open`, for an external block of `len` bytes. Reads the first `BLOCK_FRONT_BYTES` eagerly.
-    pub(super) fn open_at(place: Arc<dyn BlockBytes>, len: usize, kind: u8) -> Result<Self, BlockError> {
+    pub(super) fn open_at(reader: Arc<dyn BlockBytes>, len: usize, kind: u8) -> Result<Self, BlockError> {
         let mut front = vec![0; len.min(BLOCK_FRONT_BYTES)];
-        place.read_at(0, &mut front)?;
-        Self::read(Source { front: front.into(), rest: Some(place) }, len, kind)
+        reader.read_at(0, &mut front)?;
+        Self::read(BlockSource { front: front.into(), rest: Some(reader) }, len, kind)
     }
 
-    fn read(source: Source, have: usize, kind: u8) -> Result<Self, BlockError> {
-        let cut = |need| BlockError::Cut { have, need };
-        let fixed: [u8; HEAD] = *source.front.first_chunk().ok_or(cut(HEAD))?;
+    fn read(source: BlockSource, have: usize, kind: u8) -> Result<Self, BlockError> {
+        let cut = |need| BlockError::Truncated { have, need };
+        let fixed: [u8; HEADER_BYTES] = *source.front.first_chunk().ok_or(cut(HEADER_BYTES))?;
         if u32_at(&fixed, 0) != MAGIC {
             return Err(BlockError::NotABlock { kind });
         }
-        let data = HEAD + usize::from(u16::from_le_bytes([fixed[6], fixed[7]])) * ENTRY;
+        let data = HEADER_BYTES + usize::from(u16::from_le_bytes([fixed[6], fixed[7]])) * DIRECTORY_ENTRY_BYTES;
         if data > have {
             return Err(cut(data));
         }
-        let directory = source.read(HEAD, data - HEAD)?;
-        if crc32c::crc32c_append(crc32c::crc32c(&fixed[..SUM]), &directory) != u32_at(&fixed, SUM) {
+        let directory = source.read(HEADER_BYTES, data - HEADER_BYTES)?;
+        if crc32c::crc32c_append(crc32c::crc32c(&fixed[..HEADER_CHECKSUM_OFFSET]), &directory) != u32_at(&fixed, HEADER_CHECKSUM_OFFSET) {
             return Err(BlockError::Checksum { part: "header" });
         }
         if fixed[4] != VERSION {
@@ -299,12 +299,12 @@ impl Container {
         if len > have {
             return Err(cut(len));
         }
-        let head = read_head(&fixed)?;
+        let header = read_header(&fixed)?;
         if len != have {
             return Err(BlockError::Malformed { part: "length" });
         }
         let frames = read_directory(&directory, data, len)?.into();
-        Ok(Self { source, head, frames })
+        Ok(Self { source, header, frames })
     }
 
     /// Returns a decompressed column, or empty bytes if the block does not have it.
@@ -324,23 +324,23 @@ impl Container {
     }
 
     /// Returns a reader that loads a column's frames on demand.
-    pub(super) fn frames(&self, column: Column) -> Frames {
+    pub(super) fn frames(&self, column: Column) -> LazyColumn {
         let mut end = 0;
         let of_column = self.frames.iter().enumerate().filter(|(_, frame)| frame.column == column);
         let parts = of_column.map(|(at, frame)| {
             end += frame.raw;
-            FrameOfColumn { at, end, bytes: OnceCell::new() }
+            LazyFrame { at, end, bytes: OnceCell::new() }
         });
-        Frames { parts: parts.collect(), whole: OnceCell::new(), column, block: self.clone() }
+        LazyColumn { parts: parts.collect(), whole: OnceCell::new(), column, block: self.clone() }
     }
 
     fn frame(&self, frame: &Frame) -> Result<Bytes, BlockError> {
         let part = frame.column.name();
         let stored = self.source.read(frame.at, frame.stored)?;
-        if crc32c::crc32c(&stored) != frame.sum && !mutant!(DamageServed) {
+        if crc32c::crc32c(&stored) != frame.checksum && !mutant!(DamageServed) {
             return Err(BlockError::Checksum { part });
         }
-        inflate(frame.codec, stored, frame.raw).ok_or(BlockError::Malformed { part })
+        decompress(frame.codec, stored, frame.raw).ok_or(BlockError::Malformed { part })
     }
 
     /// Returns the column name, stored size and uncompressed size of each frame.
@@ -361,16 +361,16 @@ impl Container {
 
 /// A column whose frames are loaded on first use.
 #[derive(Debug)]
-pub(super) struct Frames {
-    block: Container,
+pub(super) struct LazyColumn {
+    block: BlockContainer,
     column: Column,
-    parts: Box<[FrameOfColumn]>,
+    parts: Box<[LazyFrame]>,
     /// The whole column, loaded if a read spans several frames.
     whole: OnceCell<Bytes>,
 }
 
 #[derive(Debug)]
-struct FrameOfColumn {
+struct LazyFrame {
     /// The frame's index in the directory.
     at: usize,
     /// The frame's end offset in the column.
@@ -378,7 +378,7 @@ struct FrameOfColumn {
     bytes: OnceCell<Bytes>,
 }
 
-impl Frames {
+impl LazyColumn {
     /// Returns the uncompressed length.
     pub(super) fn len(&self) -> usize {
         self.parts.last().map_or(0, |part| part.end)
@@ -395,16 +395,16 @@ impl Frames {
         let frame = &self.block.frames[part.at];
         let start = part.end - frame.raw;
         let (bytes, from) = if from + len <= part.end {
-            (once(&part.bytes, || self.block.frame(frame))?, from - start)
+            (get_or_try_init(&part.bytes, || self.block.frame(frame))?, from - start)
         } else {
-            (once(&self.whole, || self.block.column(self.column))?, from)
+            (get_or_try_init(&self.whole, || self.block.column(self.column))?, from)
         };
         Ok(&bytes[from..from + len])
     }
 }
 
-fn read_head(fixed: &[u8; HEAD]) -> Result<Head, BlockError> {
-    let head = Head {
+fn read_header(fixed: &[u8; HEADER_BYTES]) -> Result<BlockHeader, BlockError> {
+    let header = BlockHeader {
         kind: fixed[5],
         rows: u32_at(fixed, 8),
         streams: u32_at(fixed, 12),
@@ -415,31 +415,31 @@ fn read_head(fixed: &[u8; HEAD]) -> Result<Head, BlockError> {
         raw_bytes: u64_at(fixed, 48),
     };
     let malformed = |part| BlockError::Malformed { part };
-    if head.rows == 0 || head.rows as usize > BLOCK_ROWS_MAX || head.streams == 0 || head.streams > head.rows {
+    if header.rows == 0 || header.rows as usize > BLOCK_ROWS_MAX || header.streams == 0 || header.streams > header.rows {
         return Err(malformed("rows and streams"));
     }
-    if head.first_offset > head.last_offset || head.min_timestamp > head.max_timestamp {
+    if header.first_offset > header.last_offset || header.min_timestamp > header.max_timestamp {
         return Err(malformed("ranges"));
     }
     // This size is only informational, but heads and segments sum it, so it must be bounded.
-    if head.raw_bytes > u64::from(head.rows) * BATCH_RAW_BYTES_MAX as u64 {
+    if header.raw_bytes > u64::from(header.rows) * BATCH_RAW_BYTES_MAX as u64 {
         return Err(malformed("raw bytes"));
     }
-    Ok(head)
+    Ok(header)
 }
 
 fn read_directory(directory: &[u8], data: usize, len: usize) -> Result<Vec<Frame>, BlockError> {
     let malformed = BlockError::Malformed { part: "directory" };
-    let (mut at, mut inflated) = (data, 0);
-    let mut frames = Vec::with_capacity(directory.len() / ENTRY);
-    for entry in directory.chunks_exact(ENTRY) {
+    let (mut at, mut uncompressed) = (data, 0);
+    let mut frames = Vec::with_capacity(directory.len() / DIRECTORY_ENTRY_BYTES);
+    for entry in directory.chunks_exact(DIRECTORY_ENTRY_BYTES) {
         let column = *Column::ALL.get(usize::from(entry[0].wrapping_sub(1))).ok_or_else(|| malformed.clone())?;
         let (stored, raw) = (u32_at(entry, 4) as usize, u32_at(entry, 8) as usize);
-        inflated += raw;
-        if raw > BLOCK_FRAME_RAW_BYTES_MAX || inflated > BLOCK_INFLATED_BYTES_MAX || stored > len - at {
+        uncompressed += raw;
+        if raw > BLOCK_FRAME_RAW_BYTES_MAX || uncompressed > BLOCK_DECOMPRESSED_BYTES_MAX || stored > len - at {
             return Err(malformed);
         }
-        frames.push(Frame { column, codec: entry[1], at, stored, raw, sum: u32_at(entry, 12) });
+        frames.push(Frame { column, codec: entry[1], at, stored, raw, checksum: u32_at(entry, 12) });
         at += stored;
     }
     if at == len { Ok(frames) } else { Err(malformed) }
@@ -456,14 +456,14 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 thread_local! {
     /// A reusable zstd context. Creating one costs more than decompressing a short frame, and every batch has short frames. No state
     /// carries over between frames.
-    static INFLATE: RefCell<Option<zstd::bulk::Decompressor<'static>>> = const { RefCell::new(None) };
+    static DECOMPRESSOR: RefCell<Option<zstd::bulk::Decompressor<'static>>> = const { RefCell::new(None) };
 }
 
 /// Decompresses a frame. Returns `None` unless the result is exactly `raw` bytes long.
-fn inflate(codec: u8, stored: Bytes, raw: usize) -> Option<Bytes> {
+fn decompress(codec: u8, stored: Bytes, raw: usize) -> Option<Bytes> {
     match codec {
-        AS_IS => (stored.len() == raw).then_some(stored),
-        ZSTD => INFLATE.with_borrow_mut(|kept| {
+        UNCOMPRESSED => (stored.len() == raw).then_some(stored),
+        ZSTD => DECOMPRESSOR.with_borrow_mut(|kept| {
             let mut context = match kept.take() {
                 Some(context) => context,
                 None => zstd::bulk::Decompressor::new().ok()?,
@@ -479,53 +479,53 @@ fn inflate(codec: u8, stored: Bytes, raw: usize) -> Option<Bytes> {
 }
 
 /// Writes blocks, reusing one zstd context.
-pub(super) struct Deflate {
+pub(super) struct BlockWriter {
     context: zstd::bulk::Compressor<'static>,
     /// Whether compression is enabled.
-    pub(super) packs: bool,
+    pub(super) compress: bool,
 }
 
-impl Deflate {
-    /// Creates a writer with a zstd compression level and minimum match length. A `match_least` of 0 uses the level's default.
-    pub(super) fn new(level: i32, match_least: u32) -> Self {
-        let mut context = zstd::bulk::Compressor::new(level).expect("creating a zstd context only allocates memory");
-        context.set_parameter(CParameter::MinMatch(match_least)).expect("the minimum match length is valid for zstd");
-        Self { context, packs: true }
+impl BlockWriter {
+    /// Creates a writer with a zstd compression level and minimum match length. A `min_match` of 0 uses the level's default.
+    pub(super) fn new(compression_level: i32, min_match: u32) -> Self {
+        let mut context = zstd::bulk::Compressor::new(compression_level).expect("creating a zstd context only allocates memory");
+        context.set_parameter(CParameter::MinMatch(min_match)).expect("the minimum match length is valid for zstd");
+        Self { context, compress: true }
     }
 
     /// Encodes a block from these columns, omitting empty ones.
     ///
     /// # Panics
-    /// If the columns total more than `BLOCK_INFLATED_BYTES_MAX`.
-    pub(super) fn block(&mut self, head: &Head, columns: &[(Column, &[u8])]) -> Vec<u8> {
-        let inflated: usize = columns.iter().map(|(_, bytes)| bytes.len()).sum();
-        assert!(inflated <= BLOCK_INFLATED_BYTES_MAX, "a block of {inflated} bytes exceeds the size limit");
+    /// If the columns total more than `BLOCK_DECOMPRESSED_BYTES_MAX`.
+    pub(super) fn block(&mut self, header: &BlockHeader, columns: &[(Column, &[u8])]) -> Vec<u8> {
+        let uncompressed: usize = columns.iter().map(|(_, bytes)| bytes.len()).sum();
+        assert!(uncompressed <= BLOCK_DECOMPRESSED_BYTES_MAX, "a block of {uncompressed} bytes exceeds the size limit");
         let frames: usize = columns.iter().map(|(_, bytes)| bytes.len().div_ceil(BLOCK_FRAME_RAW_BYTES_MAX)).sum();
-        let mut out = Vec::with_capacity(HEAD + frames * ENTRY + inflated / 2);
-        out.resize(HEAD + frames * ENTRY, 0);
+        let mut out = Vec::with_capacity(HEADER_BYTES + frames * DIRECTORY_ENTRY_BYTES + uncompressed / 2);
+        out.resize(HEADER_BYTES + frames * DIRECTORY_ENTRY_BYTES, 0);
         let pieces = columns
             .iter()
             .flat_map(|(column, bytes)| bytes.chunks(BLOCK_FRAME_RAW_BYTES_MAX).map(move |piece| (*column, piece)));
         for (at, (column, piece)) in pieces.enumerate() {
             let start = out.len();
-            let packs = self.packs && inflated >= PACK_FROM && !column.is_noise();
-            let codec = if packs { self.append(piece, &mut out) } else { as_is(piece, &mut out) };
-            let entry = &mut out[HEAD + at * ENTRY..];
+            let packs = self.compress && uncompressed >= MIN_BLOCK_BYTES_TO_COMPRESS && !column.is_incompressible();
+            let codec = if packs { self.append(piece, &mut out) } else { append_uncompressed(piece, &mut out) };
+            let entry = &mut out[HEADER_BYTES + at * DIRECTORY_ENTRY_BYTES..];
             entry[0] = column as u8;
             entry[1] = codec;
             entry[8..12].copy_from_slice(&size(piece.len()));
             let (stored, sum) = (out.len() - start, crc32c::crc32c(&out[start..]));
-            let entry = &mut out[HEAD + at * ENTRY..];
+            let entry = &mut out[HEADER_BYTES + at * DIRECTORY_ENTRY_BYTES..];
             entry[4..8].copy_from_slice(&size(stored));
             entry[12..16].copy_from_slice(&sum.to_le_bytes());
         }
-        write_head(head, frames, &mut out);
+        write_header(header, frames, &mut out);
         out
     }
 
     fn append(&mut self, piece: &[u8], out: &mut Vec<u8>) -> u8 {
         let start = out.len();
-        if piece.len() >= COMPRESS_FROM {
+        if piece.len() >= MIN_FRAME_BYTES_TO_COMPRESS {
             out.reserve(zstd::zstd_safe::compress_bound(piece.len()));
             let mut behind = Cursor::new(&mut *out);
             behind.set_position(start as u64);
@@ -536,33 +536,33 @@ impl Deflate {
             }
             out.truncate(start);
         }
-        as_is(piece, out)
+        append_uncompressed(piece, out)
     }
 }
 
-fn as_is(piece: &[u8], out: &mut Vec<u8>) -> u8 {
+fn append_uncompressed(piece: &[u8], out: &mut Vec<u8>) -> u8 {
     out.extend_from_slice(piece);
-    AS_IS
+    UNCOMPRESSED
 }
 
-fn write_head(head: &Head, frames: usize, out: &mut [u8]) {
+fn write_header(header: &BlockHeader, frames: usize, out: &mut [u8]) {
     let len = size(out.len());
     out[0..4].copy_from_slice(&MAGIC.to_le_bytes());
     out[4] = VERSION;
-    out[5] = head.kind;
+    out[5] = header.kind;
     let frames = u16::try_from(frames).expect("a 64 MiB block has far fewer than 65,536 frames");
     out[6..8].copy_from_slice(&frames.to_le_bytes());
-    out[8..12].copy_from_slice(&head.rows.to_le_bytes());
-    out[12..16].copy_from_slice(&head.streams.to_le_bytes());
-    out[16..24].copy_from_slice(&head.first_offset.to_le_bytes());
-    out[24..32].copy_from_slice(&head.last_offset.to_le_bytes());
-    out[32..40].copy_from_slice(&head.min_timestamp.to_le_bytes());
-    out[40..48].copy_from_slice(&head.max_timestamp.to_le_bytes());
-    out[48..56].copy_from_slice(&head.raw_bytes.to_le_bytes());
+    out[8..12].copy_from_slice(&header.rows.to_le_bytes());
+    out[12..16].copy_from_slice(&header.streams.to_le_bytes());
+    out[16..24].copy_from_slice(&header.first_offset.to_le_bytes());
+    out[24..32].copy_from_slice(&header.last_offset.to_le_bytes());
+    out[32..40].copy_from_slice(&header.min_timestamp.to_le_bytes());
+    out[40..48].copy_from_slice(&header.max_timestamp.to_le_bytes());
+    out[48..56].copy_from_slice(&header.raw_bytes.to_le_bytes());
     out[56..60].copy_from_slice(&len);
-    let directory = &out[HEAD..HEAD + usize::from(frames) * ENTRY];
-    let sum = crc32c::crc32c_append(crc32c::crc32c(&out[..SUM]), directory);
-    out[SUM..HEAD].copy_from_slice(&sum.to_le_bytes());
+    let directory = &out[HEADER_BYTES..HEADER_BYTES + usize::from(frames) * DIRECTORY_ENTRY_BYTES];
+    let sum = crc32c::crc32c_append(crc32c::crc32c(&out[..HEADER_CHECKSUM_OFFSET]), directory);
+    out[HEADER_CHECKSUM_OFFSET..HEADER_BYTES].copy_from_slice(&sum.to_le_bytes());
 }
 
 fn size(len: usize) -> [u8; 4] {
@@ -572,35 +572,35 @@ fn size(len: usize) -> [u8; 4] {
 /// Returns the block with one column replaced and valid checksums.
 #[cfg(test)]
 pub(super) fn replace_column(bytes: Bytes, kind: u8, column: usize, content: &[u8]) -> Bytes {
-    let block = Container::open(bytes, kind).expect("the block is valid");
+    let block = BlockContainer::open(bytes, kind).expect("the block is valid");
     let columns = Column::ALL.map(|column| block.column(column).expect("the column is valid"));
     let mut columns: Vec<(Column, &[u8])> = Column::ALL.into_iter().zip(columns.iter().map(|bytes| &**bytes)).collect();
     columns[column].1 = content;
-    Deflate::new(1, 0).block(&block.head, &columns).into()
+    BlockWriter::new(1, 0).block(&block.header, &columns).into()
 }
 
 /// The index of the line variables' encodings column in `Column::ALL`.
 #[cfg(test)]
-pub(super) const SHAPES: usize = Column::Shapes as usize - 1;
+pub(super) const ENCODINGS_COLUMN: usize = Column::Encodings as usize - 1;
 
 /// The index of the fields' encodings column in `Column::ALL`.
 #[cfg(test)]
-pub(super) const SHAPES_OF_FIELDS: usize = Column::FieldShapes as usize - 1;
+pub(super) const FIELD_ENCODINGS_COLUMN: usize = Column::FieldEncodings as usize - 1;
 
 /// The indexes of the per-row metadata columns: schema numbers and dictionary codes.
 #[cfg(test)]
-pub(super) const ROWS_OF_FIELDS: [usize; 2] = [Column::FormOf as usize - 1, Column::FieldIndexes as usize - 1];
+pub(super) const PER_ROW_FIELD_COLUMNS: [usize; 2] = [Column::SchemaOf as usize - 1, Column::FieldIndexes as usize - 1];
 
 #[cfg(test)]
 pub(super) const COLUMNS: usize = Column::ALL.len();
 
 /// Returns the block with header bytes overwritten and a valid checksum.
 #[cfg(test)]
-pub(super) fn with_head(bytes: Bytes, at: usize, head: &[u8]) -> Bytes {
+pub(super) fn with_header_bytes(bytes: Bytes, at: usize, header: &[u8]) -> Bytes {
     let mut bytes = bytes.to_vec();
-    bytes[at..at + head.len()].copy_from_slice(head);
-    let end = HEAD + usize::from(u16::from_le_bytes([bytes[6], bytes[7]])) * ENTRY;
-    let sum = crc32c::crc32c_append(crc32c::crc32c(&bytes[..SUM]), &bytes[HEAD..end]);
-    bytes[SUM..HEAD].copy_from_slice(&sum.to_le_bytes());
+    bytes[at..at + header.len()].copy_from_slice(header);
+    let end = HEADER_BYTES + usize::from(u16::from_le_bytes([bytes[6], bytes[7]])) * DIRECTORY_ENTRY_BYTES;
+    let sum = crc32c::crc32c_append(crc32c::crc32c(&bytes[..HEADER_CHECKSUM_OFFSET]), &bytes[HEADER_BYTES..end]);
+    bytes[HEADER_CHECKSUM_OFFSET..HEADER_BYTES].copy_from_slice(&sum.to_le_bytes());
     bytes.into()
 }

@@ -16,22 +16,22 @@
 
 use super::BlockError;
 use super::frame::BlockBytes;
-use super::masks::{WINDOW, letters, mask, ones, within};
+use super::masks::{WINDOW, characters, mask, ones, within};
 
 /// The minimum length of an ID.
-const LEAST: usize = 10;
+const ID_LEN_MIN: usize = 10;
 /// The length of a minimizer.
-const LETTERS: usize = 6;
+const MINIMIZER_LEN: usize = 6;
 const BUCKET: usize = 64;
 const BITS: u64 = 8 * (BUCKET as u64 - 4);
 /// Filter bits per minimizer. The false positive rate is about 1 in 16 per minimizer, and an ID has several.
-const BITS_EACH: usize = 6;
+const BITS_PER_MINIMIZER: usize = 6;
 
 /// An in-memory ID filter.
 #[derive(Clone, Debug)]
-pub struct Filter(Box<[u8]>);
+pub struct IdFilter(Box<[u8]>);
 
-impl Filter {
+impl IdFilter {
     /// Returns the size in bytes.
     pub fn len(&self) -> usize {
         self.0.len()
@@ -43,9 +43,9 @@ impl Filter {
     }
 }
 
-impl BlockBytes for Filter {
+impl BlockBytes for IdFilter {
     fn read_at(&self, at: usize, into: &mut [u8]) -> Result<(), BlockError> {
-        let cut = BlockError::Cut { have: self.0.len(), need: at + into.len() };
+        let cut = BlockError::Truncated { have: self.0.len(), need: at + into.len() };
         into.copy_from_slice(self.0.get(at..at + into.len()).ok_or(cut)?);
         Ok(())
     }
@@ -53,25 +53,25 @@ impl BlockBytes for Filter {
 
 /// The hashed minimizers of the IDs in some text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Ids(Vec<u64>);
+pub struct IdMinimizers(Vec<u64>);
 
 /// Hashes a minimizer whose characters are packed in little-endian order.
-fn hash(letters: u64) -> u64 {
-    let hash = letters.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+fn hash(characters: u64) -> u64 {
+    let hash = characters.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     hash ^ (hash >> 32)
 }
 
-impl Ids {
+impl IdMinimizers {
     /// Adds the minimizers of the ids in a text.
     pub fn add(&mut self, text: &[u8]) {
         let (windows, rest) = text.as_chunks();
         let (mut last, mut start) = ([b' '; WINDOW], 0);
         last[..rest.len()].copy_from_slice(rest);
         for (at, window) in (0..).step_by(WINDOW).zip(windows.iter().chain([&last])) {
-            let words = mask(window, |bytes| within(bytes, b'0', b'9') | letters(bytes));
+            let words = mask(window, |bytes| within(bytes, b'0', b'9') | characters(bytes));
             for end in ones(!words) {
                 let word = &text[start.min(text.len())..(at + end).min(text.len())];
-                if word.len() >= LEAST && word.iter().any(u8::is_ascii_digit) {
+                if word.len() >= ID_LEN_MIN && word.iter().any(u8::is_ascii_digit) {
                     self.add_id(word);
                 }
                 start = at + end + 1;
@@ -80,12 +80,12 @@ impl Ids {
     }
 
     fn add_id(&mut self, id: &[u8]) {
-        let mut hashes = id.windows(LETTERS).map(|letters| {
+        let mut hashes = id.windows(MINIMIZER_LEN).map(|characters| {
             let mut word = [0; 8];
-            word[..LETTERS].copy_from_slice(letters);
+            word[..MINIMIZER_LEN].copy_from_slice(characters);
             hash(u64::from_le_bytes(word))
         });
-        let mut before = [(); LEAST - LETTERS].map(|()| hashes.next().expect("an ID has at least ten characters"));
+        let mut before = [(); ID_LEN_MIN - MINIMIZER_LEN].map(|()| hashes.next().expect("an ID has at least ten characters"));
         let (mut end, mut last) = (self.0.len(), None);
         self.0.resize(end + hashes.len(), 0);
         for next in hashes {
@@ -109,7 +109,7 @@ impl Ids {
 
     /// Encodes the Bloom filter, which has at least one bucket.
     pub(super) fn filter(&self) -> Vec<u8> {
-        let buckets = (self.different() * BITS_EACH).div_ceil(BITS as usize).max(1);
+        let buckets = (self.estimate_distinct() * BITS_PER_MINIMIZER).div_ceil(BITS as usize).max(1);
         let mut filter = vec![0; buckets * BUCKET];
         for id in &self.0 {
             let bucket = &mut filter[bucket_of(*id, buckets) * BUCKET..][..BUCKET];
@@ -127,7 +127,7 @@ impl Ids {
 
     /// Estimates the number of distinct minimizers, a few percent too low. Counting bits in a bitmap with eight bits per entry is much
     /// cheaper than sorting.
-    fn different(&self) -> usize {
+    fn estimate_distinct(&self) -> usize {
         let words = self.0.len().div_ceil(8).next_power_of_two();
         let mut marks = vec![0_u64; words];
         for id in &self.0 {
@@ -137,24 +137,24 @@ impl Ids {
     }
 
     /// Builds an in-memory filter.
-    pub(super) fn into_filter(self) -> Filter {
-        Filter(self.filter().into())
+    pub(super) fn into_filter(self) -> IdFilter {
+        IdFilter(self.filter().into())
     }
 
-    /// Tests these minimizers against the filter that ends at offset `end` of `place`. Returns false only if one is definitely absent.
+    /// Tests these minimizers against the filter that ends at offset `end` of `position`. Returns false only if one is definitely absent.
     ///
     /// # Errors
-    /// `BlockError::Checksum` if a bucket is corrupt, or any read error from `place`.
-    pub fn may_be_in(&self, place: &dyn BlockBytes, end: usize) -> Result<bool, BlockError> {
+    /// `BlockError::Checksum` if a bucket is corrupt, or any read error from `position`.
+    pub fn may_be_in(&self, position: &dyn BlockBytes, end: usize) -> Result<bool, BlockError> {
         let damaged = BlockError::Checksum { part: "ids" };
         let (mut count, mut bucket) = ([0; 4], [0; BUCKET]);
-        place.read_at(end.checked_sub(4).ok_or(damaged.clone())?, &mut count)?;
+        position.read_at(end.checked_sub(4).ok_or(damaged.clone())?, &mut count)?;
         let buckets = u32::from_le_bytes(count) as usize;
         let start = buckets.checked_mul(BUCKET).and_then(|bytes| (end - 4).checked_sub(bytes));
         let start = start.filter(|_| buckets > 0).ok_or(damaged.clone())?;
         for id in &self.0 {
             let number = bucket_of(*id, buckets);
-            place.read_at(start + number * BUCKET, &mut bucket)?;
+            position.read_at(start + number * BUCKET, &mut bucket)?;
             if bucket[BUCKET - 4..] != sum(&bucket, number, buckets).to_le_bytes() {
                 return Err(damaged);
             }
@@ -175,8 +175,8 @@ fn bits_of(id: u64) -> impl Iterator<Item = usize> {
 }
 
 fn sum(bucket: &[u8], number: usize, buckets: usize) -> u32 {
-    let place = [(number as u32).to_le_bytes(), (buckets as u32).to_le_bytes()];
-    crc32c::crc32c_append(crc32c::crc32c(&bucket[..BUCKET - 4]), place.as_flattened())
+    let position = [(number as u32).to_le_bytes(), (buckets as u32).to_le_bytes()];
+    crc32c::crc32c_append(crc32c::crc32c(&bucket[..BUCKET - 4]), position.as_flattened())
 }
 
 #[cfg(test)]
@@ -185,14 +185,14 @@ mod tests {
 
     use super::*;
 
-    fn ids(text: &str) -> Ids {
-        let mut ids = Ids::default();
+    fn ids(text: &str) -> IdMinimizers {
+        let mut ids = IdMinimizers::default();
         ids.add(text.as_bytes());
         ids
     }
 
-    fn filter(texts: &[String]) -> Filter {
-        let mut all = Ids::default();
+    fn filter(texts: &[String]) -> IdFilter {
+        let mut all = IdMinimizers::default();
         texts.iter().for_each(|text| all.add(text.as_bytes()));
         all.into_filter()
     }
@@ -216,8 +216,8 @@ mod tests {
         let id = |at: u64| format!("{:016x}", xxhash_rust::xxh3::xxh3_64(&at.to_le_bytes()) | 1 << 60);
         let filter = filter(&(0..10_000).map(id).collect::<Vec<_>>());
         assert!(filter.0.len() < 10_000 * 4);
-        let seem = (10_000..20_000).filter(|at| ids(&id(*at)).may_be_in(&filter, filter.0.len()).unwrap()).count();
-        assert!(seem < 100, "{seem} of 10,000");
+        let false_positives = (10_000..20_000).filter(|at| ids(&id(*at)).may_be_in(&filter, filter.0.len()).unwrap()).count();
+        assert!(false_positives < 100, "{false_positives} of 10,000");
     }
 
     proptest! {

@@ -13,29 +13,29 @@ use millpond_base::record::StreamRecords;
 
 use super::BlockError;
 use super::column::{self, BatchColumns};
-use super::frame::{self, Container, Deflate};
-use super::records::Records;
+use super::frame::{self, BlockContainer, BlockWriter};
+use super::records::RecordReader;
 use super::rows::{Projection, Rows, Stream, Summary};
 
 const KIND: u8 = 0;
 /// The zstd level. Higher levels cost more than they save in the Raft log, and levels below 1 compress at least 20% worse.
-const LEVEL: i32 = 1;
+const COMPRESSION_LEVEL: i32 = 1;
 
 /// Encodes batches, reusing its buffers and zstd context.
-pub struct Encoder {
+pub struct BatchEncoder {
     columns: BatchColumns,
-    deflate: Deflate,
+    writer: BlockWriter,
 }
 
-impl Default for Encoder {
+impl Default for BatchEncoder {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Encoder {
+impl BatchEncoder {
     pub fn new() -> Self {
-        Self { columns: BatchColumns::default(), deflate: Deflate::new(LEVEL, 0) }
+        Self { columns: BatchColumns::default(), writer: BlockWriter::new(COMPRESSION_LEVEL, 0) }
     }
 
     /// Encodes the records in order. The output is deterministic.
@@ -60,12 +60,12 @@ impl Encoder {
                 offset += 1;
             }
         }
-        self.columns.finish(KIND, &distinct, &mut self.deflate).into()
+        self.columns.finish(KIND, &distinct, &mut self.writer).into()
     }
 
     /// Concatenates `batches` into one, including only the streams for which `keeps` returns true. `keeps` receives a stream's index within
     /// its own batch.
-    fn write(&mut self, batches: &[Rows], keeps: impl Fn(u32) -> bool, packs: bool) -> Result<L0, BlockError> {
+    fn write(&mut self, batches: &[Rows], keeps: impl Fn(u32) -> bool, compress: bool) -> Result<L0Batch, BlockError> {
         let (mut distinct, mut seen, mut offset) = (Vec::new(), BTreeMap::new(), 0);
         for rows in batches {
             let mut indexes = Vec::with_capacity(rows.streams().len());
@@ -84,20 +84,20 @@ impl Encoder {
                 offset += 1;
             }
         }
-        self.deflate.packs = packs;
-        let block = self.columns.finish(KIND, &distinct, &mut self.deflate);
-        self.deflate.packs = true;
-        let block = Container::open(block.into(), KIND)?;
-        Ok(L0 { block, streams: distinct.into() })
+        self.writer.compress = compress;
+        let block = self.columns.finish(KIND, &distinct, &mut self.writer);
+        self.writer.compress = true;
+        let block = BlockContainer::open(block.into(), KIND)?;
+        Ok(L0Batch { block, streams: distinct.into() })
     }
 }
 
 thread_local! {
     /// The encoder for joining and filtering batches, kept to reuse its buffers and zstd context.
-    static JOINER: RefCell<Encoder> = RefCell::new(Encoder::new());
+    static JOINER: RefCell<BatchEncoder> = RefCell::new(BatchEncoder::new());
 }
 
-/// Concatenates batches into one, compressing it if `packs` is set. The result may mix tenants, so it must not be sent to other nodes or
+/// Concatenates batches into one, compressing it if `compress` is set. The result may mix tenants, so it must not be sent to other nodes or
 /// written to the Raft log.
 ///
 /// # Errors
@@ -105,12 +105,12 @@ thread_local! {
 ///
 /// # Panics
 /// If `batches` is empty or has more than `BATCH_ROWS_MAX` records in total.
-pub fn join(batches: &[&L0], packs: bool) -> Result<L0, BlockError> {
+pub fn join(batches: &[&L0Batch], compress: bool) -> Result<L0Batch, BlockError> {
     let rows: u32 = batches.iter().map(|batch| batch.len()).sum();
     assert!((1..=BATCH_ROWS_MAX).contains(&(rows as usize)), "invalid batch size: {rows} rows");
     // Decode all batches first, so that a corrupt one leaves no partial state in the shared encoder.
     let read = batches.iter().map(|batch| batch.rows(0, Projection::ALL)).collect::<Result<Vec<Rows>, _>>()?;
-    JOINER.with_borrow_mut(|encoder| encoder.write(&read, |_| true, packs))
+    JOINER.with_borrow_mut(|encoder| encoder.write(&read, |_| true, compress))
 }
 
 /// Returns the uncompressed size from a batch's header without validating it, or 0 if the header is incomplete.
@@ -120,17 +120,17 @@ pub fn raw_bytes(batch: &[u8]) -> u64 {
 
 /// A batch with a validated header, directory and stream list. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct L0 {
-    block: Container,
+pub struct L0Batch {
+    block: BlockContainer,
     streams: Arc<[Stream]>,
 }
 
-impl L0 {
+impl L0Batch {
     /// Validates the header, directory and streams, without decompressing other columns.
     pub fn open(bytes: Bytes) -> Result<Self, BlockError> {
-        let block = Container::open(bytes, KIND)?;
-        let head = &block.head;
-        if head.rows as usize > BATCH_ROWS_MAX || head.first_offset != 0 || head.last_offset != u64::from(head.rows) - 1
+        let block = BlockContainer::open(bytes, KIND)?;
+        let header = &block.header;
+        if header.rows as usize > BATCH_ROWS_MAX || header.first_offset != 0 || header.last_offset != u64::from(header.rows) - 1
         {
             return Err(BlockError::Malformed { part: "rows" });
         }
@@ -143,24 +143,24 @@ impl L0 {
 
     /// Returns the number of records.
     pub fn len(&self) -> u32 {
-        self.block.head.rows
+        self.block.header.rows
     }
 
     /// Always false: a batch has at least one record.
     pub fn is_empty(&self) -> bool {
-        self.block.head.rows == 0
+        self.block.header.rows == 0
     }
 
     /// Returns the batch's offset range, time range and size, given that its first record has offset `base`.
     pub fn summary(&self, base: u64) -> Summary {
-        let head = &self.block.head;
+        let header = &self.block.header;
         Summary {
             first_offset: base,
-            last_offset: base.saturating_add(head.last_offset),
-            rows: u64::from(head.rows),
-            min_timestamp: head.min_timestamp,
-            max_timestamp: head.max_timestamp,
-            raw_bytes: head.raw_bytes,
+            last_offset: base.saturating_add(header.last_offset),
+            rows: u64::from(header.rows),
+            min_timestamp: header.min_timestamp,
+            max_timestamp: header.max_timestamp,
+            raw_bytes: header.raw_bytes,
         }
     }
 
@@ -186,7 +186,7 @@ impl L0 {
     ///
     /// # Panics
     /// If no record would remain.
-    pub fn only(&self, keep: &[bool]) -> Result<Self, BlockError> {
+    pub fn filter_streams(&self, keep: &[bool]) -> Result<Self, BlockError> {
         let rows = self.rows(0, Projection::ALL)?;
         JOINER.with_borrow_mut(|encoder| encoder.write(&[rows], |stream| keep[stream as usize], true))
     }
@@ -207,8 +207,8 @@ impl L0 {
     }
 
     /// Returns a lazy reader of the records. The first has offset `base`.
-    pub fn records(&self, base: u64) -> Result<Records, BlockError> {
-        Records::open(&self.block, &self.streams, Some(base))
+    pub fn records(&self, base: u64) -> Result<RecordReader, BlockError> {
+        RecordReader::open(&self.block, &self.streams, Some(base))
     }
 
     /// Decodes the records in the order they were sent, verifying the checksum of every frame read.

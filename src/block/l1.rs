@@ -5,44 +5,44 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond_base::limits::{BLOCK_INFLATED_BYTES_MAX, BLOCK_RAW_BYTES, BLOCK_ROWS_MAX};
+use millpond_base::limits::{BLOCK_DECOMPRESSED_BYTES_MAX, BLOCK_RAW_BYTES, BLOCK_ROWS_MAX};
 
 use super::BlockError;
 use super::column::{self, SealedColumns};
 use super::digest::digest;
-use super::frame::{BlockBytes, Container, Deflate};
-use super::records::Records;
+use super::frame::{BlockBytes, BlockContainer, BlockWriter};
+use super::records::RecordReader;
 use super::rows::{Projection, Rows, Stream, Summary};
-use super::text::{CutLines, Line, Text};
+use super::text::{TokenizedLines, LineInput, TemplatedText};
 
 const KIND: u8 = 1;
 /// The zstd level. On real logs sorted by stream, level 3 saves 4% over level 1.
-const LEVEL: i32 = 3;
+const COMPRESSION_LEVEL: i32 = 3;
 /// The minimum zstd match length. On the same logs, shorter matches save nothing and make dictionary codes take 50% longer to read.
-const MATCH_LEAST: u32 = 6;
+const MIN_MATCH_LEN: u32 = 6;
 
 /// Encodes sealed blocks row by row, reusing its buffers and zstd context.
-pub struct Encoder {
+pub struct BlockEncoder {
     columns: SealedColumns,
     streams: Vec<Stream>,
     /// The size of the labels, which can exceed that of the lines if each row has its own stream.
     label_bytes: usize,
-    deflate: Deflate,
+    writer: BlockWriter,
 }
 
-impl Default for Encoder {
+impl Default for BlockEncoder {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Encoder {
+impl BlockEncoder {
     pub fn new() -> Self {
         Self {
             columns: SealedColumns::new(),
             streams: Vec::new(),
             label_bytes: 0,
-            deflate: Deflate::new(LEVEL, MATCH_LEAST),
+            writer: BlockWriter::new(COMPRESSION_LEVEL, MIN_MATCH_LEN),
         }
     }
 
@@ -56,17 +56,17 @@ impl Encoder {
         metadata: impl Iterator<Item = (&'a [u8], &'a [u8])>,
     ) {
         let stream = self.index(stream);
-        self.columns.push(stream, offset, timestamp, Line::Whole(line), metadata);
+        self.columns.push(stream, offset, timestamp, LineInput::Whole(line), metadata);
     }
 
     /// Like `push`, for a row from another sealed block, whose line is already split into template and values.
-    pub fn push_cut(&mut self, stream: &Stream, CutRows { rows, lines }: &CutRows, row: usize) {
+    pub fn push_tokenized(&mut self, stream: &Stream, TokenizedRows { rows, lines }: &TokenizedRows, row: usize) {
         let stream = self.index(stream);
         self.columns.push(stream, rows.offset(row), rows.timestamp(row), lines.get(row), rows.metadata_bytes(row));
     }
 
     fn index(&mut self, stream: &Stream) -> u32 {
-        if self.streams.last().is_none_or(|last| last.place() != stream.place() && last != stream) {
+        if self.streams.last().is_none_or(|last| last.address() != stream.address() && last != stream) {
             self.streams.push(stream.clone());
             self.label_bytes += stream.labels.iter().map(|(name, value)| name.len() + value.len() + 8).sum::<usize>();
         }
@@ -88,7 +88,7 @@ impl Encoder {
     /// # Panics
     /// If there are no rows.
     pub fn finish(&mut self) -> Bytes {
-        let block = self.columns.finish(KIND, &self.streams, &mut self.deflate);
+        let block = self.columns.finish(KIND, &self.streams, &mut self.writer);
         self.streams.clear();
         self.label_bytes = 0;
         block.into()
@@ -97,12 +97,12 @@ impl Encoder {
 
 /// The rows of a sealed block, ready for compaction into another. Lines stay split into templates and values.
 #[derive(Debug)]
-pub struct CutRows {
+pub struct TokenizedRows {
     rows: Rows,
-    lines: CutLines,
+    lines: TokenizedLines,
 }
 
-impl CutRows {
+impl TokenizedRows {
     /// Returns the rows without their lines.
     pub fn rows(&self) -> &Rows {
         &self.rows
@@ -111,27 +111,27 @@ impl CutRows {
 
 /// A sealed block with a validated header, directory and stream list. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct L1 {
-    block: Container,
+pub struct L1Block {
+    block: BlockContainer,
     streams: Arc<[Stream]>,
 }
 
-impl L1 {
+impl L1Block {
     /// Opens an in-memory block. Validates the header, directory and streams, without decompressing other columns.
     pub fn open(bytes: Bytes) -> Result<Self, BlockError> {
-        let block = Container::open(bytes, KIND)?;
+        let block = BlockContainer::open(bytes, KIND)?;
         let streams = column::streams(&block)?.into();
         Self::with(block, streams)
     }
 
     /// Opens an external block of `len` bytes, whose columns are read on demand. The caller supplies the streams, because decoding them
     /// takes longer than most searches.
-    pub fn open_at(place: Arc<dyn BlockBytes>, len: usize, streams: Arc<[Stream]>) -> Result<Self, BlockError> {
-        Self::with(Container::open_at(place, len, KIND)?, streams)
+    pub fn open_at(reader: Arc<dyn BlockBytes>, len: usize, streams: Arc<[Stream]>) -> Result<Self, BlockError> {
+        Self::with(BlockContainer::open_at(reader, len, KIND)?, streams)
     }
 
-    fn with(block: Container, streams: Arc<[Stream]>) -> Result<Self, BlockError> {
-        if streams.len() != block.head.streams as usize || !streams.is_sorted_by(|a, b| a < b) {
+    fn with(block: BlockContainer, streams: Arc<[Stream]>) -> Result<Self, BlockError> {
+        if streams.len() != block.header.streams as usize || !streams.is_sorted_by(|a, b| a < b) {
             return Err(BlockError::Malformed { part: "order of streams" });
         }
         Ok(Self { block, streams })
@@ -139,14 +139,14 @@ impl L1 {
 
     /// Returns the block's offset range, time range and size.
     pub fn summary(&self) -> Summary {
-        let head = &self.block.head;
+        let header = &self.block.header;
         Summary {
-            first_offset: head.first_offset,
-            last_offset: head.last_offset,
-            rows: u64::from(head.rows),
-            min_timestamp: head.min_timestamp,
-            max_timestamp: head.max_timestamp,
-            raw_bytes: head.raw_bytes,
+            first_offset: header.first_offset,
+            last_offset: header.last_offset,
+            rows: u64::from(header.rows),
+            min_timestamp: header.min_timestamp,
+            max_timestamp: header.max_timestamp,
+            raw_bytes: header.raw_bytes,
         }
     }
 
@@ -161,31 +161,31 @@ impl L1 {
     }
 
     /// Returns a lazy reader of the records.
-    pub fn records(&self) -> Result<Records, BlockError> {
-        Records::open(&self.block, &self.streams, None)
+    pub fn records(&self) -> Result<RecordReader, BlockError> {
+        RecordReader::open(&self.block, &self.streams, None)
     }
 
-    /// Decodes the rows for [`Encoder::push_cut`].
-    pub fn cut_rows(&self) -> Result<CutRows, BlockError> {
+    /// Decodes the rows for [`BlockEncoder::push_tokenized`].
+    pub fn tokenized_rows(&self) -> Result<TokenizedRows, BlockError> {
         let rows = self.rows(Projection { lines: false, metadata: true })?;
-        let lines = CutLines::new(&Text::of_lines(&self.block)?)?;
+        let lines = TokenizedLines::new(&TemplatedText::of_lines(&self.block)?)?;
         let bytes: usize = (0..rows.len()).map(|row| lines.get(row).len()).sum();
-        rows.check_raw_bytes(bytes, self.block.head.raw_bytes)?;
-        Ok(CutRows { rows, lines })
+        rows.check_raw_bytes(bytes, self.block.header.raw_bytes)?;
+        Ok(TokenizedRows { rows, lines })
     }
 
     /// Computes the same value as [`Rows::digest`], hashing each line as it is reconstructed. Skips UTF-8 validation, which a matching
     /// digest makes redundant.
     pub fn digest(&self) -> Result<u128, BlockError> {
-        let (rows, text) = (self.rows(Projection { lines: false, metadata: true })?, Text::of_lines(&self.block)?);
+        let (rows, text) = (self.rows(Projection { lines: false, metadata: true })?, TemplatedText::of_lines(&self.block)?);
         let (mut lines, mut bytes) = (text.all_lines()?, 0);
         let digest = digest(&rows, |row, out| {
             let start = out.len();
             lines.write(row, true, out)?;
             bytes += out.len() - start;
-            if bytes <= BLOCK_INFLATED_BYTES_MAX { Ok(()) } else { Err(BlockError::Malformed { part: "lines" }) }
+            if bytes <= BLOCK_DECOMPRESSED_BYTES_MAX { Ok(()) } else { Err(BlockError::Malformed { part: "lines" }) }
         })?;
-        rows.check_raw_bytes(bytes, self.block.head.raw_bytes)?;
+        rows.check_raw_bytes(bytes, self.block.header.raw_bytes)?;
         Ok(digest)
     }
 

@@ -33,29 +33,29 @@ mod error;
 mod fields;
 mod frame;
 pub mod ids;
-mod kinds;
+mod grouping;
 pub mod l0;
 pub mod l1;
 mod masks;
 pub mod minutes;
-mod numbering;
-pub mod picked;
+mod intern_table;
+pub mod selection;
 mod planes;
 pub mod records;
 pub mod rows;
-mod tallies;
+mod value_counts;
 mod text;
 mod values;
 
-pub use classes::Sorter;
+pub use classes::FieldClassifier;
 pub use error::BlockError;
 pub use frame::BlockBytes;
-pub use text::{Alike, Classifier, Gatherer, Judge, Kind, Sought, Varying};
+pub use text::{TemplateGroup, LineClassifier, GroupVisitor, LinePredicate, CharClass, Needles, VariableSpan};
 
 use std::cell::OnceCell;
 
 /// Returns the value in `cell`, initializing it with the fallible `read` on first use.
-fn once<T>(cell: &OnceCell<T>, read: impl FnOnce() -> Result<T, BlockError>) -> Result<&T, BlockError> {
+fn get_or_try_init<T>(cell: &OnceCell<T>, read: impl FnOnce() -> Result<T, BlockError>) -> Result<&T, BlockError> {
     if let Some(held) = cell.get() {
         return Ok(held);
     }

@@ -8,11 +8,11 @@
 //!                  a 0 is followed by the number of additional empty minutes
 //! ```
 //!
-//! The column is omitted if it would take more than one byte per [`ROWS_A_BYTE`] rows. Queries then read the timestamps.
+//! The column is omitted if it would take more than one byte per [`MIN_ROWS_PER_COUNT_BYTE`] rows. Queries then read the timestamps.
 
 use std::ops::Range;
 
-use super::column::{ROWS_A_BYTE, Reader, put, zigzag};
+use super::column::{MIN_ROWS_PER_COUNT_BYTE, ColumnReader, put, zigzag};
 
 /// One minute in nanoseconds.
 pub const MINUTE: i64 = 60 * 1_000_000_000;
@@ -43,7 +43,7 @@ pub(super) fn write(times: &[i64], runs: &[(u32, u32)]) -> Vec<u8> {
             put(&mut out, rows as u64);
             run = &run[rows..];
             minute = next + 1;
-            if out.len() * ROWS_A_BYTE > times.len() {
+            if out.len() * MIN_ROWS_PER_COUNT_BYTE > times.len() {
                 return Vec::new();
             }
         }
@@ -51,9 +51,9 @@ pub(super) fn write(times: &[i64], runs: &[(u32, u32)]) -> Vec<u8> {
     out
 }
 
-/// Calls `met` with the stream index, end time and row count of each non-empty minute. Returns `None` if the column does not match `runs`.
-pub(super) fn read(bytes: &[u8], runs: &[(u32, Range<u32>)], met: &mut dyn FnMut(u32, i64, u32)) -> Option<()> {
-    let (mut reader, mut before) = (Reader(bytes), 0_i64);
+/// Calls `visit` with the stream index, end time and row count of each non-empty minute. Returns `None` if the column does not match `runs`.
+pub(super) fn read(bytes: &[u8], runs: &[(u32, Range<u32>)], visit: &mut dyn FnMut(u32, i64, u32)) -> Option<()> {
+    let (mut reader, mut before) = (ColumnReader(bytes), 0_i64);
     for (stream, run) in runs {
         let mut minute = before.checked_add(reader.signed()?)?;
         before = minute;
@@ -62,7 +62,7 @@ pub(super) fn read(bytes: &[u8], runs: &[(u32, Range<u32>)], met: &mut dyn FnMut
             match reader.varint()? {
                 0 => minute = minute.checked_add_unsigned(reader.varint()?)?.checked_add(1)?,
                 rows if rows <= rest => {
-                    met(*stream, minute.checked_mul(MINUTE)?, rows as u32);
+                    visit(*stream, minute.checked_mul(MINUTE)?, rows as u32);
                     minute = minute.checked_add(1)?;
                     rest -= rows;
                 }

@@ -8,20 +8,20 @@ use std::ops::Range;
 /// The number of bytes sampled to decide whether a plane is incompressible.
 const SAMPLE: usize = 256;
 /// Planes shorter than this are always treated as compressible.
-const SAMPLE_LEAST: usize = 24;
+const SAMPLE_MIN: usize = 24;
 
 /// Output buffers for compressible and incompressible planes.
 #[derive(Debug, Default)]
-pub(super) struct Planes {
-    pub(super) packed: Vec<u8>,
-    pub(super) noise: Vec<u8>,
+pub(super) struct BytePlanes {
+    pub(super) compressible: Vec<u8>,
+    pub(super) incompressible: Vec<u8>,
 }
 
 /// The number of planes in a column, and a mask of the incompressible ones (bit 0 is the lowest plane).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Layout {
+pub(super) struct PlaneLayout {
     pub(super) bytes: u8,
-    pub(super) noise: u8,
+    pub(super) incompressible_mask: u8,
 }
 
 /// Returns the number of planes needed for `value`. Zero needs none.
@@ -34,8 +34,8 @@ fn byte(value: u64, plane: u8) -> u8 {
 }
 
 /// Returns true if at least half of the sampled bytes are distinct. For random bytes, about two thirds are.
-fn is_noise(values: &[u64], plane: u8) -> bool {
-    if values.len() < SAMPLE_LEAST {
+fn is_incompressible(values: &[u64], plane: u8) -> bool {
+    if values.len() < SAMPLE_MIN {
         return false;
     }
     let every = values.len().div_ceil(SAMPLE);
@@ -49,47 +49,47 @@ fn is_noise(values: &[u64], plane: u8) -> bool {
     met.iter().map(|bits| bits.count_ones()).sum::<u32>() * 2 >= looked
 }
 
-impl Planes {
+impl BytePlanes {
     /// Appends the planes of `values`.
-    pub(super) fn put(&mut self, values: &[u64]) -> Layout {
+    pub(super) fn put(&mut self, values: &[u64]) -> PlaneLayout {
         let bytes = width(values.iter().fold(0, |all, value| all | value));
-        let mut noise = 0;
+        let mut incompressible_mask = 0;
         for plane in 0..bytes {
-            let into = if is_noise(values, plane) {
-                noise |= 1 << plane;
-                &mut self.noise
+            let into = if is_incompressible(values, plane) {
+                incompressible_mask |= 1 << plane;
+                &mut self.incompressible
             } else {
-                &mut self.packed
+                &mut self.compressible
             };
             into.extend(values.iter().map(|value| byte(*value, plane)));
         }
-        Layout { bytes, noise }
+        PlaneLayout { bytes, incompressible_mask }
     }
 
     pub(super) fn clear(&mut self) {
-        self.packed.clear();
-        self.noise.clear();
+        self.compressible.clear();
+        self.incompressible.clear();
     }
 }
 
-impl Layout {
-    /// Returns `None` for a layout that [`Planes::put`] cannot produce.
-    pub(super) fn new(bytes: u8, noise: u8) -> Option<Self> {
-        (bytes <= 8 && u32::from(noise) >> bytes == 0).then_some(Self { bytes, noise })
+impl PlaneLayout {
+    /// Returns `None` for a layout that [`BytePlanes::put`] cannot produce.
+    pub(super) fn new(bytes: u8, incompressible_mask: u8) -> Option<Self> {
+        (bytes <= 8 && u32::from(incompressible_mask) >> bytes == 0).then_some(Self { bytes, incompressible_mask })
     }
 
     /// Returns the number of compressible and of incompressible planes.
     pub(super) fn counts(self) -> (usize, usize) {
-        let noise = self.noise.count_ones() as usize;
+        let noise = self.incompressible_mask.count_ones() as usize;
         (usize::from(self.bytes) - noise, noise)
     }
 
     /// Reads the planes of `count` numbers from the start of `packed` and `noise`. Returns `None` if either is too short.
-    pub(super) fn read<'a>(self, packed: &'a [u8], noise: &'a [u8], count: usize) -> Option<Numbers<'a>> {
-        let mut numbers = Numbers { planes: [&[]; 8], bytes: self.bytes, count };
+    pub(super) fn read<'a>(self, packed: &'a [u8], noise: &'a [u8], count: usize) -> Option<PlaneNumbers<'a>> {
+        let mut numbers = PlaneNumbers { planes: [&[]; 8], bytes: self.bytes, count };
         let (mut packed, mut noise) = (packed, noise);
         for plane in 0..self.bytes {
-            let from = if self.noise >> plane & 1 == 1 { &mut noise } else { &mut packed };
+            let from = if self.incompressible_mask >> plane & 1 == 1 { &mut noise } else { &mut packed };
             let (taken, rest) = from.split_at_checked(count)?;
             (numbers.planes[usize::from(plane)], *from) = (taken, rest);
         }
@@ -99,19 +99,19 @@ impl Layout {
 
 /// Integers that are decoded from their byte planes on access.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Numbers<'a> {
+pub(super) struct PlaneNumbers<'a> {
     planes: [&'a [u8]; 8],
     bytes: u8,
     count: usize,
 }
 
-impl<'a> Numbers<'a> {
+impl<'a> PlaneNumbers<'a> {
     pub(super) fn len(&self) -> usize {
         self.count
     }
 
     /// Returns an upper bound for the numbers.
-    pub(super) fn most(&self) -> u64 {
+    pub(super) fn upper_bound(&self) -> u64 {
         u64::MAX.checked_shr(64 - 8 * u32::from(self.bytes)).unwrap_or(0)
     }
 
@@ -179,12 +179,12 @@ mod tests {
             ],
             before in 0_usize..5,
         ) {
-            let mut planes = Planes { packed: vec![7; before], noise: vec![7; 2 * before] };
+            let mut planes = BytePlanes { compressible: vec![7; before], incompressible: vec![7; 2 * before] };
             let layout = planes.put(&values);
-            prop_assert_eq!(Layout::new(layout.bytes, layout.noise), Some(layout));
+            prop_assert_eq!(PlaneLayout::new(layout.bytes, layout.incompressible_mask), Some(layout));
             let (packed, noise) = layout.counts();
-            prop_assert_eq!(planes.packed.len() + planes.noise.len(), 3 * before + (packed + noise) * values.len());
-            let read = layout.read(&planes.packed[before..], &planes.noise[2 * before..], values.len()).unwrap();
+            prop_assert_eq!(planes.compressible.len() + planes.incompressible.len(), 3 * before + (packed + noise) * values.len());
+            let read = layout.read(&planes.compressible[before..], &planes.incompressible[2 * before..], values.len()).unwrap();
             prop_assert_eq!(read.all(), values.clone());
             for wanted in values.iter().copied().chain([0, 1, u64::MAX]) {
                 let mut found = Vec::new();
@@ -204,8 +204,8 @@ mod tests {
             state >> 40
         };
         let values: Vec<u64> = (0..5_000).map(|at| (at / 1_000) << 16 | random() & 0xffff).collect();
-        let mut planes = Planes::default();
-        assert_eq!(planes.put(&values), Layout { bytes: 3, noise: 0b011 });
-        assert_eq!((planes.packed.len(), planes.noise.len()), (5_000, 10_000));
+        let mut planes = BytePlanes::default();
+        assert_eq!(planes.put(&values), PlaneLayout { bytes: 3, incompressible_mask: 0b011 });
+        assert_eq!((planes.compressible.len(), planes.incompressible.len()), (5_000, 10_000));
     }
 }

@@ -7,51 +7,51 @@ use std::sync::Arc;
 
 use memchr::memmem::Finder;
 
-use super::classes::{ByStream, Classes, Neighbours, Sorter};
+use super::classes::{StreamClassCache, BlockClassifier, ClassRunBuilder, FieldClassifier};
 use super::column;
-use super::fields::Fields;
-use super::frame::{Column, Container};
-use super::ids::{Filter, Ids};
+use super::fields::FieldsReader;
+use super::frame::{Column, BlockContainer};
+use super::ids::{IdFilter, IdMinimizers};
 use super::minutes;
-use super::picked::Picked;
-use super::rows::{Metadata, Projection, Rows, Stream};
-use super::text::{Classifier, Judge, Text, mark_pieces};
-use super::{BlockError, once};
+use super::selection::RowSelection;
+use super::rows::{RowMetadata, Projection, Rows, Stream};
+use super::text::{LineClassifier, LinePredicate, TemplatedText, mark_pieces};
+use super::{BlockError, get_or_try_init};
 
 /// A batch's lines are searched individually if fewer than one in this many rows is selected.
 const FEW_ROWS: usize = 4;
 
 /// A lazy reader of the records in a batch or sealed block.
 #[derive(Debug)]
-pub struct Records {
-    block: Container,
+pub struct RecordReader {
+    block: BlockContainer,
     streams: Arc<[Stream]>,
     /// The offset of a batch's first record. `None` for a sealed block, which stores absolute offsets.
     base: Option<u64>,
     runs: Vec<(u32, Range<u32>)>,
     times: OnceCell<Vec<i64>>,
     offsets: OnceCell<Vec<u64>>,
-    lines: OnceCell<Lines>,
-    metadata: OnceCell<Beside>,
+    lines: OnceCell<LineColumns>,
+    metadata: OnceCell<MetadataColumns>,
 }
 
 #[derive(Debug)]
-enum Lines {
+enum LineColumns {
     /// Each line's end offset, and the concatenated lines.
     Whole(Vec<u32>, String),
-    Templates(Box<Text>),
+    Templates(Box<TemplatedText>),
 }
 
 #[derive(Debug)]
-enum Beside {
-    Rows(Metadata),
-    Forms(Box<Fields>),
+enum MetadataColumns {
+    Rows(RowMetadata),
+    Schemas(Box<FieldsReader>),
     None,
 }
 
-impl Records {
+impl RecordReader {
     /// Reads only the runs column.
-    pub(super) fn open(block: &Container, streams: &Arc<[Stream]>, base: Option<u64>) -> Result<Self, BlockError> {
+    pub(super) fn open(block: &BlockContainer, streams: &Arc<[Stream]>, base: Option<u64>) -> Result<Self, BlockError> {
         Ok(Self {
             block: block.clone(),
             streams: Arc::clone(streams),
@@ -65,7 +65,7 @@ impl Records {
     }
 
     pub fn len(&self) -> usize {
-        self.block.head.rows as usize
+        self.block.header.rows as usize
     }
 
     /// Always false: a block has at least one record.
@@ -73,7 +73,7 @@ impl Records {
         self.len() == 0
     }
 
-    /// Returns the distinct streams, which [`Records::runs`] indexes.
+    /// Returns the distinct streams, which [`RecordReader::runs`] indexes.
     pub fn streams(&self) -> &[Stream] {
         &self.streams
     }
@@ -90,18 +90,18 @@ impl Records {
     }
 
     /// Returns true if timestamps are sorted within each stream, as they are in a sealed block.
-    pub fn ascend(&self) -> bool {
+    pub fn is_time_sorted(&self) -> bool {
         self.base.is_none()
     }
 
     /// Returns each row's timestamp, in nanoseconds since the Unix epoch.
     pub fn timestamps(&self) -> Result<&[i64], BlockError> {
-        let times = once(&self.times, || {
+        let times = get_or_try_init(&self.times, || {
             let times = match self.base {
                 None => column::read_times(&self.block, &self.runs)?,
-                Some(_) => self.steps(Column::Times, "times")?,
+                Some(_) => self.deltas(Column::Times, "times")?,
             };
-            column::check_times(&self.block.head, &times, &self.runs, self.ascend())?;
+            column::check_times(&self.block.header, &times, &self.runs, self.is_time_sorted())?;
             Ok(times)
         });
         times.map(Vec::as_slice)
@@ -110,42 +110,42 @@ impl Records {
     /// Returns each row's offset in the shard.
     pub fn offsets(&self) -> Result<&[u64], BlockError> {
         let malformed = BlockError::Malformed { part: "offsets" };
-        let offsets = once(&self.offsets, || match self.base {
+        let offsets = get_or_try_init(&self.offsets, || match self.base {
             Some(base) => {
                 base.checked_add(self.len() as u64).ok_or(malformed)?;
                 Ok((base..).take(self.len()).collect())
             }
             None => {
                 let offsets: Vec<u64> =
-                    self.steps(Column::Offsets, "offsets")?.into_iter().map(i64::cast_unsigned).collect();
-                let head = &self.block.head;
+                    self.deltas(Column::Offsets, "offsets")?.into_iter().map(i64::cast_unsigned).collect();
+                let header = &self.block.header;
                 let span = offsets.iter().min().zip(offsets.iter().max());
-                if span == Some((&head.first_offset, &head.last_offset)) { Ok(offsets) } else { Err(malformed) }
+                if span == Some((&header.first_offset, &header.last_offset)) { Ok(offsets) } else { Err(malformed) }
             }
         });
         offsets.map(Vec::as_slice)
     }
 
-    fn steps(&self, of: Column, part: &'static str) -> Result<Vec<i64>, BlockError> {
-        column::read_steps(&self.block.column(of)?, self.len()).ok_or(BlockError::Malformed { part })
+    fn deltas(&self, of: Column, part: &'static str) -> Result<Vec<i64>, BlockError> {
+        column::read_deltas(&self.block.column(of)?, self.len()).ok_or(BlockError::Malformed { part })
     }
 
-    fn lines(&self) -> Result<&Lines, BlockError> {
-        once(&self.lines, || match self.base {
-            None => Text::of_lines(&self.block).map(|text| Lines::Templates(Box::new(text))),
-            Some(_) => column::read_lines(&self.block).map(|(ends, lines)| Lines::Whole(ends, lines)),
+    fn lines(&self) -> Result<&LineColumns, BlockError> {
+        get_or_try_init(&self.lines, || match self.base {
+            None => TemplatedText::of_lines(&self.block).map(|text| LineColumns::Templates(Box::new(text))),
+            Some(_) => column::read_lines(&self.block).map(|(ends, lines)| LineColumns::Whole(ends, lines)),
         })
     }
 
-    fn metadata(&self) -> Result<&Beside, BlockError> {
-        once(&self.metadata, || match self.base {
-            None => Ok(Fields::open(&self.block)?.map_or(Beside::None, |fields| Beside::Forms(Box::new(fields)))),
-            Some(_) => column::read_metadata(&self.block).map(Beside::Rows),
+    fn metadata(&self) -> Result<&MetadataColumns, BlockError> {
+        get_or_try_init(&self.metadata, || match self.base {
+            None => Ok(FieldsReader::open(&self.block)?.map_or(MetadataColumns::None, |fields| MetadataColumns::Schemas(Box::new(fields)))),
+            Some(_) => column::read_metadata(&self.block).map(MetadataColumns::Rows),
         })
     }
 
     /// Keeps the rows whose line contains `text`, or, if `holds` is false, those whose line does not.
-    pub fn retain(&self, text: &Finder<'_>, holds: bool, rows: &mut Picked) -> Result<(), BlockError> {
+    pub fn retain(&self, text: &Finder<'_>, holds: bool, rows: &mut RowSelection) -> Result<(), BlockError> {
         if text.needle().is_empty() {
             if !holds {
                 rows.clear();
@@ -153,11 +153,11 @@ impl Records {
             return Ok(());
         }
         match self.lines()? {
-            Lines::Templates(lines) => lines.retain(text, holds, rows)?,
-            Lines::Whole(ends, lines) if rows.len() * FEW_ROWS < ends.len() => {
+            LineColumns::Templates(lines) => lines.retain(text, holds, rows)?,
+            LineColumns::Whole(ends, lines) if rows.len() * FEW_ROWS < ends.len() => {
                 rows.retain(|row| text.find(line(ends, lines, row).as_bytes()).is_some() == holds);
             }
-            Lines::Whole(ends, lines) => {
+            LineColumns::Whole(ends, lines) => {
                 let mut held = vec![false; ends.len()];
                 mark_pieces(text, lines.as_bytes(), ends, |row| held[row] = true);
                 rows.retain(|row| held[row] == holds);
@@ -167,37 +167,37 @@ impl Records {
     }
 
     /// Keeps the rows whose line passes the filter.
-    pub fn judge(&self, judge: &dyn Judge, rows: &mut Picked) -> Result<(), BlockError> {
+    pub fn filter_lines(&self, check: &dyn LinePredicate, rows: &mut RowSelection) -> Result<(), BlockError> {
         match self.lines()? {
-            Lines::Templates(lines) => lines.judge(judge, rows)?,
-            Lines::Whole(ends, lines) => {
-                if let Some(text) = judge.text() {
+            LineColumns::Templates(lines) => lines.filter_lines(check, rows)?,
+            LineColumns::Whole(ends, lines) => {
+                if let Some(text) = check.required_literal() {
                     self.retain(text, true, rows)?;
                 }
-                rows.retain(|row| judge.line(line(ends, lines, row).as_bytes()));
+                rows.retain(|row| check.matches_line(line(ends, lines, row).as_bytes()));
             }
         }
         Ok(())
     }
 
     /// Builds an ID filter from all lines of a batch. A sealed block already stores one.
-    pub fn ids(&self) -> Result<Filter, BlockError> {
-        let (mut ids, all) = (Ids::default(), Picked::all(self.block.head.rows));
+    pub fn ids(&self) -> Result<IdFilter, BlockError> {
+        let (mut ids, all) = (IdMinimizers::default(), RowSelection::all(self.block.header.rows));
         let (ends, lines) = self.read_lines(&all)?;
         (0..ends.len()).for_each(|row| ids.add(line(&ends, &lines, row).as_bytes()));
         Ok(ids.into_filter())
     }
 
-    /// Calls `met` with a stream index, the end of a minute in nanoseconds since the Unix epoch, and the number of rows in that minute. A
-    /// minute includes its end and excludes its start. Returns false, without calling `met`, if the block does not store these counts.
-    pub fn minutes(&self, met: &mut dyn FnMut(u32, i64, u32)) -> Result<bool, BlockError> {
+    /// Calls `visit` with a stream index, the end of a minute in nanoseconds since the Unix epoch, and the number of rows in that minute. A
+    /// minute includes its end and excludes its start. Returns false, without calling `visit`, if the block does not store these counts.
+    pub fn minutes(&self, visit: &mut dyn FnMut(u32, i64, u32)) -> Result<bool, BlockError> {
         let minutes = self.block.column(Column::Minutes)?;
         let malformed = BlockError::Malformed { part: "minutes" };
-        Ok(!minutes.is_empty() && minutes::read(&minutes, &self.runs, met).map(|()| true).ok_or(malformed)?)
+        Ok(!minutes.is_empty() && minutes::read(&minutes, &self.runs, visit).map(|()| true).ok_or(malformed)?)
     }
 
     /// Splits the selection into ranges by stream, in row order.
-    pub fn by_stream<'a>(&'a self, rows: &'a Picked) -> impl Iterator<Item = (u32, Range<u32>)> + 'a {
+    pub fn by_stream<'a>(&'a self, rows: &'a RowSelection) -> impl Iterator<Item = (u32, Range<u32>)> + 'a {
         let (mut runs, mut picked) = (self.runs.as_slice(), rows.runs());
         std::iter::from_fn(move || {
             loop {
@@ -217,25 +217,25 @@ impl Records {
 
     /// Classifies the selected rows by stream and metadata. Calls `each`, in row order, with every range of consecutive rows that share a
     /// class.
-    pub fn sort(
+    pub fn classify(
         &self,
-        rows: &Picked,
-        sorter: &mut dyn Sorter,
+        rows: &RowSelection,
+        classifier: &mut dyn FieldClassifier,
         each: &mut dyn FnMut(Range<u32>, u32),
     ) -> Result<(), BlockError> {
         match self.metadata()? {
-            Beside::None => {
-                let mut known = ByStream::default();
+            MetadataColumns::None => {
+                let mut known = StreamClassCache::default();
                 for (stream, run) in self.by_stream(rows) {
-                    if let Some(class) = known.class(stream, sorter) {
+                    if let Some(class) = known.class(stream, classifier) {
                         each(run, class);
                     }
                 }
             }
-            Beside::Forms(fields) => Classes::new(fields, sorter)?.sort(self.by_stream(rows), sorter, each)?,
-            Beside::Rows(metadata) => {
-                let telling: Vec<bool> = metadata.names.iter().map(|name| sorter.tells(name)).collect();
-                self.by_stream(rows).for_each(|(stream, run)| sort_run(metadata, &telling, stream, run, sorter, each));
+            MetadataColumns::Schemas(fields) => BlockClassifier::new(fields, classifier)?.classify(self.by_stream(rows), classifier, each)?,
+            MetadataColumns::Rows(metadata) => {
+                let is_relevant: Vec<bool> = metadata.names.iter().map(|name| classifier.uses_field(name)).collect();
+                self.by_stream(rows).for_each(|(stream, run)| classify_run(metadata, &is_relevant, stream, run, classifier, each));
             }
         }
         Ok(())
@@ -244,53 +244,53 @@ impl Records {
     /// Calls `each` with a class and a row count for the selected rows. A class may be reported more than once.
     pub fn count(
         &self,
-        rows: &Picked,
-        sorter: &mut dyn Sorter,
+        rows: &RowSelection,
+        classifier: &mut dyn FieldClassifier,
         each: &mut dyn FnMut(u32, usize),
     ) -> Result<(), BlockError> {
-        if !self.has_field(&|name| sorter.tells(name))? {
+        if !self.has_field(&|name| classifier.uses_field(name))? {
             let mut parts = self.by_stream(rows).peekable();
             while let Some((stream, first)) = parts.next() {
                 let more = std::iter::from_fn(|| parts.next_if(|(of, _)| *of == stream));
                 let rows = more.fold(first.len(), |rows, (_, run)| rows + run.len());
-                if let Some(class) = sorter.class(stream, &[]) {
+                if let Some(class) = classifier.class(stream, &[]) {
                     each(class, rows);
                 }
             }
             return Ok(());
         }
         match self.metadata()? {
-            Beside::Forms(fields) => {
-                Classes::new(fields, sorter)?.count(&self.runs, self.by_stream(rows), sorter, each)
+            MetadataColumns::Schemas(fields) => {
+                BlockClassifier::new(fields, classifier)?.count(&self.runs, self.by_stream(rows), classifier, each)
             }
-            Beside::None | Beside::Rows(_) => self.sort(rows, sorter, &mut |run, class| each(class, run.len())),
+            MetadataColumns::None | MetadataColumns::Rows(_) => self.classify(rows, classifier, &mut |run, class| each(class, run.len())),
         }
     }
 
     /// Returns true if `tells` accepts the name of any metadata field in the block.
     pub fn has_field(&self, tells: &dyn Fn(&str) -> bool) -> Result<bool, BlockError> {
         Ok(match self.metadata()? {
-            Beside::None => false,
-            Beside::Forms(fields) => fields.names().any(tells),
-            Beside::Rows(metadata) => metadata.names.iter().any(|name| tells(name)),
+            MetadataColumns::None => false,
+            MetadataColumns::Schemas(fields) => fields.names().any(tells),
+            MetadataColumns::Rows(metadata) => metadata.names.iter().any(|name| tells(name)),
         })
     }
 
-    /// Classifies the selected rows by their lines, calling `each` as [`Records::sort`] does. Returns false for a batch, which has no
+    /// Classifies the selected rows by their lines, calling `each` as [`RecordReader::classify`] does. Returns false for a batch, which has no
     /// templates; the caller should read its lines instead.
     pub fn classify_lines(
         &self,
-        rows: &Picked,
-        classifier: &mut dyn Classifier,
+        rows: &RowSelection,
+        classifier: &mut dyn LineClassifier,
         each: &mut dyn FnMut(Range<u32>, u32),
     ) -> Result<bool, BlockError> {
-        let Lines::Templates(lines) = self.lines()? else { return Ok(false) };
+        let LineColumns::Templates(lines) = self.lines()? else { return Ok(false) };
         lines.classify(self.by_stream(rows), classifier, each)?;
         Ok(true)
     }
 
     /// Decodes the selected rows.
-    pub fn read(&self, rows: &Picked, projection: Projection) -> Result<Rows, BlockError> {
+    pub fn read(&self, rows: &RowSelection, projection: Projection) -> Result<Rows, BlockError> {
         let mut stream = Vec::with_capacity(rows.len());
         for (of, run) in self.by_stream(rows) {
             stream.resize(stream.len() + run.len(), of);
@@ -298,8 +298,8 @@ impl Records {
         Ok(Rows {
             streams: Arc::clone(&self.streams),
             stream,
-            offset: chosen(self.offsets()?, rows),
-            timestamp: chosen(self.timestamps()?, rows),
+            offset: select(self.offsets()?, rows),
+            timestamp: select(self.timestamps()?, rows),
             lines: if projection.lines { Some(self.read_lines(rows)?) } else { None },
             metadata: if projection.metadata { Some(self.read_metadata(rows)?) } else { None },
         })
@@ -307,32 +307,32 @@ impl Records {
 
     /// Decodes all rows. For a batch, the decoded columns are moved instead of copied.
     pub fn into_rows(self, projection: Projection) -> Result<Rows, BlockError> {
-        let told = self.block.head.raw_bytes;
+        let declared = self.block.header.raw_bytes;
         let rows = self.take_rows(projection)?;
         if let Some((_, lines)) = &rows.lines {
-            rows.check_raw_bytes(lines.len(), told)?;
+            rows.check_raw_bytes(lines.len(), declared)?;
         }
         Ok(rows)
     }
 
     fn take_rows(mut self, projection: Projection) -> Result<Rows, BlockError> {
-        let all = Picked::all(self.block.head.rows);
+        let all = RowSelection::all(self.block.header.rows);
         if self.base.is_none() {
             return self.read(&all, projection);
         }
-        let Rows { mut lines, mut metadata, .. } = self.read(&Picked::default(), Projection::default())?;
+        let Rows { mut lines, mut metadata, .. } = self.read(&RowSelection::default(), Projection::default())?;
         if projection.lines {
             self.lines()?;
             lines = match self.lines.take() {
-                Some(Lines::Whole(ends, text)) => Some((ends, text)),
-                Some(Lines::Templates(_)) | None => unreachable!("a batch stores whole lines"),
+                Some(LineColumns::Whole(ends, text)) => Some((ends, text)),
+                Some(LineColumns::Templates(_)) | None => unreachable!("a batch stores whole lines"),
             };
         }
         if projection.metadata {
             self.metadata()?;
             metadata = match self.metadata.take() {
-                Some(Beside::Rows(metadata)) => Some(metadata),
-                Some(Beside::Forms(_) | Beside::None) | None => unreachable!("a batch stores metadata by row"),
+                Some(MetadataColumns::Rows(metadata)) => Some(metadata),
+                Some(MetadataColumns::Schemas(_) | MetadataColumns::None) | None => unreachable!("a batch stores metadata by row"),
             };
         }
         let mut stream = Vec::with_capacity(self.len());
@@ -344,11 +344,11 @@ impl Records {
         Ok(Rows { streams: self.streams, stream, offset, timestamp, lines, metadata })
     }
 
-    fn read_lines(&self, rows: &Picked) -> Result<(Vec<u32>, String), BlockError> {
+    fn read_lines(&self, rows: &RowSelection) -> Result<(Vec<u32>, String), BlockError> {
         match self.lines()? {
-            Lines::Templates(lines) => lines.read(rows),
-            Lines::Whole(ends, lines) if rows.len() == ends.len() => Ok((ends.clone(), lines.clone())),
-            Lines::Whole(ends, lines) => {
+            LineColumns::Templates(lines) => lines.read(rows),
+            LineColumns::Whole(ends, lines) if rows.len() == ends.len() => Ok((ends.clone(), lines.clone())),
+            LineColumns::Whole(ends, lines) => {
                 let (mut text, mut kept) = (String::new(), Vec::with_capacity(rows.len()));
                 for row in rows.iter() {
                     text.push_str(line(ends, lines, row));
@@ -359,12 +359,12 @@ impl Records {
         }
     }
 
-    fn read_metadata(&self, rows: &Picked) -> Result<Metadata, BlockError> {
+    fn read_metadata(&self, rows: &RowSelection) -> Result<RowMetadata, BlockError> {
         match self.metadata()? {
-            Beside::None => Ok(Metadata::default()),
-            Beside::Forms(fields) => fields.read(rows),
-            Beside::Rows(metadata) if rows.len() == self.len() => Ok(metadata.clone()),
-            Beside::Rows(metadata) => Ok(metadata.pick(rows.iter())),
+            MetadataColumns::None => Ok(RowMetadata::default()),
+            MetadataColumns::Schemas(fields) => fields.read(rows),
+            MetadataColumns::Rows(metadata) if rows.len() == self.len() => Ok(metadata.clone()),
+            MetadataColumns::Rows(metadata) => Ok(metadata.pick(rows.iter())),
         }
     }
 }
@@ -374,31 +374,31 @@ fn line<'a>(ends: &[u32], lines: &'a str, row: usize) -> &'a str {
     &lines[start as usize..ends[row] as usize]
 }
 
-fn chosen<T: Copy>(of: &[T], rows: &Picked) -> Vec<T> {
+fn select<T: Copy>(of: &[T], rows: &RowSelection) -> Vec<T> {
     let mut out = Vec::with_capacity(rows.len());
     rows.runs().iter().for_each(|run| out.extend_from_slice(&of[run.start as usize..run.end as usize]));
     out
 }
 
-fn sort_run(
-    metadata: &Metadata,
-    telling: &[bool],
+fn classify_run(
+    metadata: &RowMetadata,
+    is_relevant: &[bool],
     stream: u32,
     run: Range<u32>,
-    sorter: &mut dyn Sorter,
+    classifier: &mut dyn FieldClassifier,
     each: &mut dyn FnMut(Range<u32>, u32),
 ) {
-    let mut neighbours = Neighbours::new(run.start, each);
+    let mut neighbours = ClassRunBuilder::new(run.start, each);
     let mut known: BTreeMap<Vec<(&str, &str)>, Option<u32>> = BTreeMap::new();
     let mut last: Option<Vec<(&str, &str)>> = None;
     for row in run.clone() {
-        let fields = metadata.fields(row as usize).filter(|(name, _)| telling[*name as usize]);
+        let fields = metadata.fields(row as usize).filter(|(name, _)| is_relevant[*name as usize]);
         let fields = fields.map(|(name, value)| (&*metadata.names[name as usize], value));
         if last.as_ref().is_some_and(|last| fields.clone().eq(last.iter().copied())) {
             continue;
         }
         let fields: Vec<(&str, &str)> = fields.collect();
-        let class = *known.entry(fields.clone()).or_insert_with_key(|fields| sorter.class(stream, fields));
+        let class = *known.entry(fields.clone()).or_insert_with_key(|fields| classifier.class(stream, fields));
         neighbours.add(row, class);
         last = Some(fields);
     }

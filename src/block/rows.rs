@@ -30,12 +30,12 @@ pub struct Rows {
     pub(super) timestamp: Vec<i64>,
     /// Each line's end offset, and the concatenated lines.
     pub(super) lines: Option<(Vec<u32>, String)>,
-    pub(super) metadata: Option<Metadata>,
+    pub(super) metadata: Option<RowMetadata>,
 }
 
 /// The metadata fields of all rows. If `ends` is empty, no row has any.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Metadata {
+pub(super) struct RowMetadata {
     pub(super) names: Vec<Box<str>>,
     /// For each row, the end of its fields in `fields`.
     pub(super) ends: Vec<u32>,
@@ -44,7 +44,7 @@ pub(super) struct Metadata {
     pub(super) values: String,
 }
 
-impl Metadata {
+impl RowMetadata {
     /// Returns the name index and value of each field in a row.
     pub(super) fn fields(&self, row: usize) -> impl ExactSizeIterator<Item = (u32, &str)> + Clone {
         let end = self.ends.get(row).map_or(0, |end| *end as usize);
@@ -143,11 +143,11 @@ impl Rows {
 
     /// Checks that the metadata plus `lines` bytes equal the size declared in the header, so that re-encoding the rows stays within the
     /// size limits. Does nothing if the metadata was not decoded.
-    pub(super) fn check_raw_bytes(&self, lines: usize, told: u64) -> Result<(), BlockError> {
+    pub(super) fn check_raw_bytes(&self, lines: usize, declared: u64) -> Result<(), BlockError> {
         let Some(metadata) = &self.metadata else { return Ok(()) };
         let names = metadata.fields.iter().map(|(name, _)| metadata.names[*name as usize].len()).sum::<usize>();
-        let is_told = (lines + names + metadata.values.len()) as u64 == told;
-        if is_told { Ok(()) } else { Err(BlockError::Malformed { part: "raw bytes" }) }
+        let matches_header = (lines + names + metadata.values.len()) as u64 == declared;
+        if matches_header { Ok(()) } else { Err(BlockError::Malformed { part: "raw bytes" }) }
     }
 
     /// Returns the rows in `picked`, in the given order.

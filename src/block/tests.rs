@@ -4,9 +4,9 @@ use millpond_base::record::{Record, StreamRecords, Text, put_text};
 use proptest::prelude::*;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::l0::{self, L0};
-use super::l1::{self, L1};
-use super::picked::Picked;
+use super::l0::{self, L0Batch};
+use super::l1::{self, L1Block};
+use super::selection::RowSelection;
 use super::rows::{Projection, Rows, Stream};
 
 fn text() -> impl Strategy<Value = String> {
@@ -40,14 +40,14 @@ fn streams() -> impl Strategy<Value = Vec<StreamRecords>> {
     })
 }
 
-type Flat = (String, Labels, u64, Record);
+type FlatRecord = (String, Labels, u64, Record);
 
-fn flat(streams: &[StreamRecords], base: u64) -> Vec<Flat> {
+fn flat(streams: &[StreamRecords], base: u64) -> Vec<FlatRecord> {
     let records = streams.iter().flat_map(|s| s.records.iter().map(|record| (s.labels.clone(), record.clone())));
     records.zip(base..).map(|((labels, record), offset)| ("acme".to_owned(), labels, offset, record)).collect()
 }
 
-fn read(rows: &Rows) -> Vec<Flat> {
+fn read(rows: &Rows) -> Vec<FlatRecord> {
     let record = |row| Record {
         timestamp: rows.timestamp(row),
         line: rows.line(row).into(),
@@ -58,9 +58,9 @@ fn read(rows: &Rows) -> Vec<Flat> {
         .collect()
 }
 
-fn seal(mut records: Vec<Flat>) -> (Vec<Flat>, Bytes) {
+fn seal(mut records: Vec<FlatRecord>) -> (Vec<FlatRecord>, Bytes) {
     records.sort_by(|a, b| (&a.0, &a.1, a.3.timestamp, a.2).cmp(&(&b.0, &b.1, b.3.timestamp, b.2)));
-    let mut encoder = l1::Encoder::new();
+    let mut encoder = l1::BlockEncoder::new();
     for (tenant, labels, offset, record) in &records {
         let stream = Stream { tenant: tenant.as_str().into(), labels: labels.clone() };
         let metadata = record.metadata.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
@@ -69,19 +69,19 @@ fn seal(mut records: Vec<Flat>) -> (Vec<Flat>, Bytes) {
     (records, encoder.finish())
 }
 
-fn read_l0(bytes: Bytes) -> Result<Vec<Flat>, super::BlockError> {
-    Ok(read(&L0::open(bytes)?.rows(9, Projection::ALL)?))
+fn read_l0(bytes: Bytes) -> Result<Vec<FlatRecord>, super::BlockError> {
+    Ok(read(&L0Batch::open(bytes)?.rows(9, Projection::ALL)?))
 }
 
-fn read_l1(bytes: Bytes) -> Result<Vec<Flat>, super::BlockError> {
-    Ok(read(&L1::open(bytes)?.rows(Projection::ALL)?))
+fn read_l1(bytes: Bytes) -> Result<Vec<FlatRecord>, super::BlockError> {
+    Ok(read(&L1Block::open(bytes)?.rows(Projection::ALL)?))
 }
 
 /// Compacts a single block into a new one.
-fn merged(bytes: Bytes) -> Result<Bytes, super::BlockError> {
-    let (cut, mut encoder) = (L1::open(bytes)?.cut_rows()?, l1::Encoder::new());
+fn compacted(bytes: Bytes) -> Result<Bytes, super::BlockError> {
+    let (cut, mut encoder) = (L1Block::open(bytes)?.tokenized_rows()?, l1::BlockEncoder::new());
     for (row, stream) in cut.rows().stream_indexes().iter().enumerate() {
-        encoder.push_cut(&cut.rows().streams()[*stream as usize], &cut, row);
+        encoder.push_tokenized(&cut.rows().streams()[*stream as usize], &cut, row);
     }
     Ok(encoder.finish())
 }
@@ -96,7 +96,7 @@ fn compaction_retokenizes_lines_stored_by_an_older_tokenizer() {
     let templates = b"\x04\x04\x07\"a\"\x01\"b\"";
     let column = super::frame::Column::Templates as usize - 1;
     let old = super::frame::replace_column(block_of(r#"xa": "bx"#), 1, column, templates);
-    assert_eq!(merged(old).unwrap(), block_of(r#""a": "b""#));
+    assert_eq!(compacted(old).unwrap(), block_of(r#""a": "b""#));
 }
 
 fn flipped(bytes: &Bytes, bit: usize) -> Bytes {
@@ -107,7 +107,7 @@ fn flipped(bytes: &Bytes, bit: usize) -> Bytes {
 }
 
 /// A reference implementation of the per-record digest in `digest.rs`.
-fn plain_digest((tenant, labels, offset, record): &Flat) -> u128 {
+fn reference_digest((tenant, labels, offset, record): &FlatRecord) -> u128 {
     let mut stream = Vec::new();
     Stream { tenant: tenant.as_str().into(), labels: labels.clone() }.encode_to(&mut stream);
     let mut bytes =
@@ -123,16 +123,16 @@ proptest! {
     #[test]
     fn batch_and_sealed_block_digests_match_the_reference(streams in streams()) {
         let records = flat(&streams, 9);
-        let plain = records.iter().map(plain_digest).fold(0, u128::wrapping_add);
-        let batch = L0::open(l0::Encoder::new().encode("acme", &streams)).unwrap();
+        let plain = records.iter().map(reference_digest).fold(0, u128::wrapping_add);
+        let batch = L0Batch::open(l0::BatchEncoder::new().encode("acme", &streams)).unwrap();
         prop_assert_eq!(batch.rows(9, Projection::ALL).unwrap().digest(), plain);
-        prop_assert_eq!(L1::open(seal(records).1).unwrap().digest(), Ok(plain));
+        prop_assert_eq!(L1Block::open(seal(records).1).unwrap().digest(), Ok(plain));
     }
 
     #[test]
     fn batch_round_trips_in_order(streams in streams()) {
-        let bytes = l0::Encoder::new().encode("acme", &streams);
-        let batch = L0::open(bytes.clone()).unwrap();
+        let bytes = l0::BatchEncoder::new().encode("acme", &streams);
+        let batch = L0Batch::open(bytes.clone()).unwrap();
         let expected = flat(&streams, 9);
         let summary = batch.summary(9);
         prop_assert_eq!(summary.rows, expected.len() as u64);
@@ -145,7 +145,7 @@ proptest! {
     #[test]
     fn sealed_block_round_trips_in_sorted_order(streams in streams()) {
         let (sorted, bytes) = seal(flat(&streams, 3));
-        let block = L1::open(bytes.clone()).unwrap();
+        let block = L1Block::open(bytes.clone()).unwrap();
         prop_assert_eq!(block.summary().rows, sorted.len() as u64);
         let times = block.rows(Projection::default()).unwrap();
         prop_assert_eq!(times.timestamps(), sorted.iter().map(|r| r.3.timestamp).collect::<Vec<_>>());
@@ -155,12 +155,12 @@ proptest! {
     #[test]
     fn compacting_a_single_block_yields_identical_bytes(streams in streams()) {
         let (_, block) = seal(flat(&streams, 3));
-        prop_assert_eq!(merged(block.clone()).unwrap(), block);
+        prop_assert_eq!(compacted(block.clone()).unwrap(), block);
     }
 
     #[test]
     fn flipped_bit_never_yields_wrong_records(streams in streams(), bits in prop::collection::vec(any::<usize>(), 64)) {
-        let batch = l0::Encoder::new().encode("acme", &streams);
+        let batch = l0::BatchEncoder::new().encode("acme", &streams);
         let (sorted, block) = seal(flat(&streams, 3));
         for bit in bits {
             prop_assert!(read_l0(flipped(&batch, bit)).is_err());
@@ -171,7 +171,7 @@ proptest! {
 
     #[test]
     fn truncated_or_extended_batch_is_rejected(streams in streams(), at in any::<prop::sample::Index>()) {
-        let batch = l0::Encoder::new().encode("acme", &streams);
+        let batch = l0::BatchEncoder::new().encode("acme", &streams);
         prop_assert!(read_l0(batch.slice(..at.index(batch.len()))).is_err());
         let mut longer = batch.to_vec();
         longer.push(0);
@@ -195,14 +195,14 @@ proptest! {
         let (sorted, block) = seal(flat(&streams, 3));
         // A buggy writer could produce any content, so only check that nothing panics.
         let block = super::frame::replace_column(block, 1, column, &content);
-        let _ = (read_l1(block.clone()), merged(block.clone()));
-        if let Ok(records) = L1::open(block).and_then(|block| block.records()) {
+        let _ = (read_l1(block.clone()), compacted(block.clone()));
+        if let Ok(records) = L1Block::open(block).and_then(|block| block.records()) {
             for text in ["", "1", "a1 2", "x=", "\"", "\0"] {
-                let mut rows = Picked::all(sorted.len() as u32);
+                let mut rows = RowSelection::all(sorted.len() as u32);
                 let _ = records.retain(&memchr::memmem::Finder::new(text), true, &mut rows);
             }
-            let (all, mut sorter) = (Picked::all(sorted.len() as u32), Kinds::new(records.streams(), ""));
-            let _ = records.sort(&all, &mut sorter, &mut |_, _| {});
+            let (all, mut sorter) = (RowSelection::all(sorted.len() as u32), PrefixClassifier::new(records.streams(), ""));
+            let _ = records.classify(&all, &mut sorter, &mut |_, _| {});
             let _ = records.count(&all, &mut sorter, &mut |_, _| {});
             let _ = records.minutes(&mut |_, _, _| {});
         }
@@ -217,7 +217,7 @@ fn lines_larger_than_one_frame_round_trip() {
         metadata: Vec::new(),
     });
     let streams = [StreamRecords { labels: Labels::new([("a", "b")]), records: records.collect() }];
-    let bytes = l0::Encoder::new().encode("acme", &streams);
+    let bytes = l0::BatchEncoder::new().encode("acme", &streams);
     assert_eq!(read_l0(bytes).unwrap(), flat(&streams, 9));
 }
 
@@ -226,28 +226,28 @@ fn small_batch() -> Bytes {
         labels: Labels::new([("a", "b")]),
         records: vec![Record { timestamp: 1, line: "x".into(), metadata: Vec::new() }],
     }];
-    l0::Encoder::new().encode("acme", &streams)
+    l0::BatchEncoder::new().encode("acme", &streams)
 }
 
 #[test]
 fn newer_format_version_is_a_fatal_error() {
-    let error = L0::open(super::frame::with_head(small_batch(), 4, &[4])).unwrap_err();
+    let error = L0Batch::open(super::frame::with_header_bytes(small_batch(), 4, &[4])).unwrap_err();
     assert_eq!(error, super::BlockError::Version { found: 4, known: 3 });
-    assert_eq!(error.class(), millpond_base::class::Class::Fatal);
+    assert_eq!(error.class(), millpond_base::class::ErrorClass::Fatal);
 }
 
 #[test]
 fn header_with_an_excessive_raw_size_is_rejected() {
     let most = millpond_base::limits::BATCH_RAW_BYTES_MAX as u64;
-    let told = |raw: u64| L0::open(super::frame::with_head(small_batch(), 48, &raw.to_le_bytes()));
-    assert_eq!(told(most).unwrap().summary(0).raw_bytes, most);
+    let message = |raw: u64| L0Batch::open(super::frame::with_header_bytes(small_batch(), 48, &raw.to_le_bytes()));
+    assert_eq!(message(most).unwrap().summary(0).raw_bytes, most);
     let malformed = super::BlockError::Malformed { part: "raw bytes" };
-    assert_eq!(told(most + 1).unwrap_err(), malformed);
-    assert_eq!(read_l0(super::frame::with_head(small_batch(), 48, &2_u64.to_le_bytes())).unwrap_err(), malformed);
+    assert_eq!(message(most + 1).unwrap_err(), malformed);
+    assert_eq!(read_l0(super::frame::with_header_bytes(small_batch(), 48, &2_u64.to_le_bytes())).unwrap_err(), malformed);
 }
 
 /// Returns an encodings column for one variable with a constant 1 MiB value.
-fn shape_of_a_mib() -> Vec<u8> {
+fn constant_mib_encoding() -> Vec<u8> {
     let mut shapes = vec![0];
     super::column::put(&mut shapes, 1 << 20);
     shapes.resize(shapes.len() + (1 << 20), b'7');
@@ -260,7 +260,7 @@ fn records_larger_than_the_declared_size_are_rejected() {
     let record = |at| Record { timestamp: at, line: "x".into(), metadata: vec![("app".into(), "b c".into())] };
     let streams = [StreamRecords { labels: Labels::new([("a", "b")]), records: (0..3).map(record).collect() }];
     let (_, block) = seal(flat(&streams, 3));
-    let block = super::frame::replace_column(block, 1, super::frame::SHAPES_OF_FIELDS, &shape_of_a_mib());
+    let block = super::frame::replace_column(block, 1, super::frame::FIELD_ENCODINGS_COLUMN, &constant_mib_encoding());
     assert_eq!(read_l1(block).unwrap_err(), super::BlockError::Malformed { part: "raw bytes" });
 }
 
@@ -269,17 +269,17 @@ fn columns_that_expand_beyond_the_block_limit_are_rejected() {
     let record = |at| Record { timestamp: at, line: "took \"7 s\"".into(), metadata: Vec::new() };
     let streams = [StreamRecords { labels: Labels::new([("a", "b")]), records: (0..1_000).map(record).collect() }];
     let (_, block) = seal(flat(&streams, 3));
-    let block = super::frame::replace_column(block, 1, super::frame::SHAPES, &shape_of_a_mib());
+    let block = super::frame::replace_column(block, 1, super::frame::ENCODINGS_COLUMN, &constant_mib_encoding());
     let malformed = super::BlockError::Malformed { part: "lines" };
     assert_eq!(read_l1(block.clone()).unwrap_err(), malformed);
-    let records = L1::open(block).unwrap().records().unwrap();
-    let found = records.retain(&memchr::memmem::Finder::new("s\""), true, &mut Picked::all(1_000));
+    let records = L1Block::open(block).unwrap().records().unwrap();
+    let found = records.retain(&memchr::memmem::Finder::new("s\""), true, &mut RowSelection::all(1_000));
     assert_eq!(found, Err(malformed));
 }
 
 #[test]
 fn sealed_block_cannot_be_opened_as_a_batch() {
-    let error = L0::open(super::frame::with_head(small_batch(), 5, &[1])).unwrap_err();
+    let error = L0Batch::open(super::frame::with_header_bytes(small_batch(), 5, &[1])).unwrap_err();
     assert_eq!(error, super::BlockError::NotABlock { kind: 0 });
 }
 
@@ -302,16 +302,16 @@ proptest! {
             format!("{kind} {number} {word} \"{kind} {number}\" x.{number}.{word}")
         };
         let lines: Vec<String> = chosen.iter().map(line).collect();
-        let mut encoder = l1::Encoder::new();
+        let mut encoder = l1::BlockEncoder::new();
         let stream = Stream { tenant: "t".into(), labels: Labels::new([("a", "b")]) };
         for (offset, line) in (0..).zip(&lines) {
             encoder.push(&stream, offset, 7, line.as_bytes(), std::iter::empty());
         }
-        let found = L1::open(encoder.finish()).unwrap().records().unwrap();
+        let found = L1Block::open(encoder.finish()).unwrap().records().unwrap();
         let is_picked = |row: &usize| !of_one_kind || chosen[*row].0 % kinds.len() == 0;
         for holds in [true, false] {
             let picked = (0..lines.len()).filter(is_picked);
-            let mut rows: Picked = picked.clone().map(|row| row as u32..row as u32 + 1).collect();
+            let mut rows: RowSelection = picked.clone().map(|row| row as u32..row as u32 + 1).collect();
             found.retain(&memchr::memmem::Finder::new(&wanted), holds, &mut rows).unwrap();
             let held: Vec<usize> = picked.filter(|row| lines[*row].contains(&wanted) == holds).collect();
             prop_assert_eq!(rows.iter().collect::<Vec<_>>(), held, "{:?}", lines);
@@ -319,88 +319,88 @@ proptest! {
     }
 }
 
-type Told = (Labels, Vec<(String, String)>);
+type ClassKey = (Labels, Vec<(String, String)>);
 
 /// Gives its own class to each combination of stream and fields whose names start with `begin`. Skips rows in which such a field equals
-/// `LEFT_OUT`.
-struct Kinds<'a> {
+/// `SKIPPED_VALUE`.
+struct PrefixClassifier<'a> {
     streams: &'a [Stream],
-    begin: &'static str,
-    told: Vec<Told>,
+    prefix: &'static str,
+    keys: Vec<ClassKey>,
 }
 
-impl<'a> Kinds<'a> {
-    fn new(streams: &'a [Stream], begin: &'static str) -> Self {
-        Self { streams, begin, told: Vec::new() }
+impl<'a> PrefixClassifier<'a> {
+    fn new(streams: &'a [Stream], prefix: &'static str) -> Self {
+        Self { streams, prefix, keys: Vec::new() }
     }
 }
 
-const LEFT_OUT: &str = "0";
+const SKIPPED_VALUE: &str = "0";
 
-impl super::Sorter for Kinds<'_> {
-    fn tells(&self, name: &str) -> bool {
-        name.starts_with(self.begin)
+impl super::FieldClassifier for PrefixClassifier<'_> {
+    fn uses_field(&self, name: &str) -> bool {
+        name.starts_with(self.prefix)
     }
 
-    fn wants(&self, _: u32, fields: &[(&str, &str)]) -> bool {
-        fields.iter().all(|(_, value)| *value != LEFT_OUT)
+    fn may_match(&self, _: u32, fields: &[(&str, &str)]) -> bool {
+        fields.iter().all(|(_, value)| *value != SKIPPED_VALUE)
     }
 
     fn class(&mut self, stream: u32, fields: &[(&str, &str)]) -> Option<u32> {
         let owned = fields.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        self.told.push((self.streams[stream as usize].labels.clone(), owned));
-        self.wants(stream, fields).then(|| self.told.len() as u32 - 1)
+        self.keys.push((self.streams[stream as usize].labels.clone(), owned));
+        self.may_match(stream, fields).then(|| self.keys.len() as u32 - 1)
     }
 }
 
 /// Checks row classes and class counts against a naive scan of the records.
-fn check_classes(records: &super::records::Records, flat: &[Flat], begin: &'static str) {
-    let all = Picked::all(flat.len() as u32);
-    let told = |record: &Record| -> Vec<(String, String)> {
+fn check_classes(records: &super::records::RecordReader, flat: &[FlatRecord], begin: &'static str) {
+    let all = RowSelection::all(flat.len() as u32);
+    let message = |record: &Record| -> Vec<(String, String)> {
         let telling = record.metadata.iter().filter(|(name, _)| name.as_str().starts_with(begin));
         telling.map(|(name, value)| (name.as_str().to_owned(), value.as_str().to_owned())).collect()
     };
-    let mut expected: std::collections::BTreeMap<Told, usize> = std::collections::BTreeMap::new();
-    let mut of: Vec<Option<Told>> = vec![None; flat.len()];
+    let mut expected: std::collections::BTreeMap<ClassKey, usize> = std::collections::BTreeMap::new();
+    let mut of: Vec<Option<ClassKey>> = vec![None; flat.len()];
     for ((_, labels, _, record), of) in flat.iter().zip(&mut of) {
-        let fields = told(record);
-        if fields.iter().all(|(_, value)| value != LEFT_OUT) {
+        let fields = message(record);
+        if fields.iter().all(|(_, value)| value != SKIPPED_VALUE) {
             *of = Some((labels.clone(), fields));
-            *expected.entry((labels.clone(), told(record))).or_default() += 1;
+            *expected.entry((labels.clone(), message(record))).or_default() += 1;
         }
     }
-    let (mut kinds, mut sorted) = (Kinds::new(records.streams(), begin), vec![None; flat.len()]);
+    let (mut kinds, mut sorted) = (PrefixClassifier::new(records.streams(), begin), vec![None; flat.len()]);
     let mut each = |rows: std::ops::Range<u32>, class| rows.for_each(|row| sorted[row as usize] = Some(class));
-    records.sort(&all, &mut kinds, &mut each).unwrap();
-    let sorted: Vec<Option<Told>> =
-        sorted.into_iter().map(|class: Option<u32>| class.map(|class| kinds.told[class as usize].clone())).collect();
+    records.classify(&all, &mut kinds, &mut each).unwrap();
+    let sorted: Vec<Option<ClassKey>> =
+        sorted.into_iter().map(|class: Option<u32>| class.map(|class| kinds.keys[class as usize].clone())).collect();
     assert_eq!(sorted, of);
     assert_eq!(counted(records, begin), expected);
 }
 
 /// Counts the records in each class.
-fn counted(records: &super::records::Records, begin: &'static str) -> std::collections::BTreeMap<Told, usize> {
-    let (mut kinds, mut counts) = (Kinds::new(records.streams(), begin), Vec::new());
-    let all = Picked::all(records.len() as u32);
+fn counted(records: &super::records::RecordReader, begin: &'static str) -> std::collections::BTreeMap<ClassKey, usize> {
+    let (mut kinds, mut counts) = (PrefixClassifier::new(records.streams(), begin), Vec::new());
+    let all = RowSelection::all(records.len() as u32);
     records.count(&all, &mut kinds, &mut |class, rows| counts.push((class, rows))).unwrap();
     let mut counted = std::collections::BTreeMap::new();
     counts
         .into_iter()
-        .for_each(|(class, rows)| *counted.entry(kinds.told[class as usize].clone()).or_default() += rows);
+        .for_each(|(class, rows)| *counted.entry(kinds.keys[class as usize].clone()).or_default() += rows);
     counted
 }
 
 #[test]
 fn low_cardinality_fields_are_counted_without_per_row_columns() {
     let record = |at: i64| {
-        let level = ("level".into(), ["info", "error"][(at * at % 3) as usize].into());
-        Record { timestamp: at, line: "x".into(), metadata: if at % 5 == 0 { Vec::new() } else { vec![level] } }
+        let compression_level = ("level".into(), ["info", "error"][(at * at % 3) as usize].into());
+        Record { timestamp: at, line: "x".into(), metadata: if at % 5 == 0 { Vec::new() } else { vec![compression_level] } }
     };
     let stream = |a| StreamRecords { labels: Labels::new([("a", a)]), records: (0..400).map(record).collect() };
     let (sorted, block) = seal(flat(&["b", "c"].map(stream), 3));
-    let records = |block| L1::open(block).unwrap().records().unwrap();
+    let records = |block| L1Block::open(block).unwrap().records().unwrap();
     check_classes(&records(block.clone()), &sorted, "level");
-    let unread = super::frame::ROWS_OF_FIELDS.into_iter();
+    let unread = super::frame::PER_ROW_FIELD_COLUMNS.into_iter();
     let unread = unread.fold(block.clone(), |block, column| super::frame::replace_column(block, 1, column, &[]));
     assert_eq!(counted(&records(unread), "level"), counted(&records(block), "level"));
 }
@@ -418,8 +418,8 @@ proptest! {
             }
         }
         let (sorted, block) = seal(flat(&streams, 3));
-        let block = L1::open(block).unwrap();
-        let batch = L0::open(l0::Encoder::new().encode("acme", &streams)).unwrap();
+        let block = L1Block::open(block).unwrap();
+        let batch = L0Batch::open(l0::BatchEncoder::new().encode("acme", &streams)).unwrap();
         for begin in ["", "a", "none"] {
             check_classes(&block.records().unwrap(), &sorted, begin);
             check_classes(&batch.records(3).unwrap(), &flat(&streams, 3), begin);

@@ -3,25 +3,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond_base::id::{ClusterId, Epoch, Level, NodeId, ReplicaId, ShardId, StoreId};
+use millpond_base::id::{ClusterId, Epoch, ClusterVersion, NodeId, ReplicaId, ShardId, DataDirId};
 use millpond_base::limits;
 use millpond_base::mutant;
-use millpond_placement::{MemberState, Move, MoveId, MoveReason, Placement, ReplicaIds, Seat, ShardMap};
+use millpond_placement::{MemberState, Move, MoveId, MoveReason, Placement, ReplicaIdAllocator, ReplicaLocation, ShardMap};
 
-use super::{Applied, Cluster, Command, CommandRefusal, Formed, Member, cluster_id};
+use super::{CommandOutcome, ClusterState, ClusterCommand, CommandError, FormationRecord, ClusterMember, cluster_id};
 
-type Outcome = Result<Applied, CommandRefusal>;
+type Outcome = Result<CommandOutcome, CommandError>;
 
 /// Returns `number + 1`, or an error on overflow.
-fn next(number: u64) -> Result<u64, CommandRefusal> {
-    number.checked_add(1).ok_or(CommandRefusal::NumbersSpent)
+fn checked_increment(number: u64) -> Result<u64, CommandError> {
+    number.checked_add(1).ok_or(CommandError::IdsExhausted)
 }
 
-impl Cluster {
+impl ClusterState {
     /// Applies a command and asserts that it rolled nothing back.
     ///
     /// Snapshots are not validated, so these assertions must hold whatever the state was before the command.
-    pub(super) fn carry_out(&mut self, command: Command) -> Outcome {
+    pub(super) fn execute(&mut self, command: ClusterCommand) -> Outcome {
         let (cluster_id, member_count, version) = (self.identity, self.members.len(), self.level);
         let (epoch, highest_replica, highest_move) = (self.shards.epoch, self.replica_ids.highest(), self.highest_move);
         let shard_count = self.shards.shards.len();
@@ -39,42 +39,42 @@ impl Cluster {
         outcome
     }
 
-    fn dispatch(&mut self, command: Command) -> Outcome {
+    fn dispatch(&mut self, command: ClusterCommand) -> Outcome {
         match command {
-            Command::Form { cluster, members, highest_replica } => self.form(cluster, members, highest_replica),
-            Command::PlaceShards { map } => self.place(map),
-            Command::BeginMove { shard, add, remove, why, expects } => {
+            ClusterCommand::Form { cluster, members, highest_replica } => self.form(cluster, members, highest_replica),
+            ClusterCommand::PlaceShards { map } => self.place_shards(map),
+            ClusterCommand::BeginMove { shard, add, remove, why, expects } => {
                 self.begin_move(shard, add, remove, why, expects)
             }
-            Command::EndMove { id } => self.end_move(id),
-            Command::CancelMove { id } => self.cancel_move(id),
-            Command::AddNode { node, store, address, zone } => {
-                self.add_node(node, Member { store, address, state: MemberState::Active, zone })
+            ClusterCommand::EndMove { id } => self.end_move(id),
+            ClusterCommand::CancelMove { id } => self.cancel_move(id),
+            ClusterCommand::AddNode { node, store: data_dir, address, zone } => {
+                self.add_node(node, ClusterMember { store: data_dir, address, state: MemberState::Active, zone })
             }
-            Command::DrainNode { node } => self.set_state(node, MemberState::Draining),
-            Command::UndrainNode { node } => self.set_state(node, MemberState::Active),
-            Command::RemoveNode { node } => self.remove_node(node),
-            Command::ReplaceStore { node, store } => self.replace_store(node, store),
-            Command::SetReplication { copies } => self.set_replication(copies),
-            Command::ConfirmMove { id } => self.confirm_move(id),
-            Command::WidenMove { id, remove } => self.widen_move(id, remove),
-            Command::RaiseLevel { level } => self.raise_level(level),
-            Command::CreateToken { hash, token } => self.admit(hash, token),
-            Command::RevokeToken { name } => self.revoke(&name),
-            Command::SetTenant { tenant, limits } => self.limit(tenant, limits),
+            ClusterCommand::DrainNode { node } => self.set_state(node, MemberState::Draining),
+            ClusterCommand::UndrainNode { node } => self.set_state(node, MemberState::Active),
+            ClusterCommand::RemoveNode { node } => self.remove_node(node),
+            ClusterCommand::ReplaceStore { node, store: data_dir } => self.replace_data_dir(node, data_dir),
+            ClusterCommand::SetReplication { copies: replication_factor } => self.set_replication(replication_factor),
+            ClusterCommand::ConfirmMove { id } => self.confirm_move(id),
+            ClusterCommand::WidenMove { id, remove } => self.extend_removal(id, remove),
+            ClusterCommand::RaiseLevel { level: cluster_version } => self.raise_version(cluster_version),
+            ClusterCommand::CreateToken { hash, token } => self.create_token(hash, token),
+            ClusterCommand::RevokeToken { name } => self.revoke_token(&name),
+            ClusterCommand::SetTenant { tenant, limits } => self.set_tenant_limits(tenant, limits),
         }
     }
 
-    fn form(&mut self, cluster: ClusterId, members: BTreeMap<NodeId, Member>, highest_replica: ReplicaId) -> Outcome {
+    fn form(&mut self, cluster: ClusterId, members: BTreeMap<NodeId, ClusterMember>, highest_replica: ReplicaId) -> Outcome {
         if let Some(ours) = self.identity {
             let same = ours == cluster;
             return if same {
-                Ok(Applied::Nothing)
+                Ok(CommandOutcome::Nothing)
             } else {
-                Err(CommandRefusal::OtherCluster { ours, theirs: cluster })
+                Err(CommandError::OtherCluster { ours, theirs: cluster })
             };
         }
-        let stores = members.iter().map(|(node, member)| (*node, member.store)).collect();
+        let data_dirs = members.iter().map(|(node, member)| (*node, member.store)).collect();
         let usable = (1..=limits::NODES_MAX).contains(&members.len())
             && !members.contains_key(&NodeId(0))
             && members.values().all(|member| {
@@ -82,50 +82,50 @@ impl Cluster {
                     && member.zone.len() <= limits::ZONE_BYTES_MAX
                     && member.state == MemberState::Active
             })
-            && cluster_id(&stores) == cluster;
+            && cluster_id(&data_dirs) == cluster;
         if !usable {
-            return Err(CommandRefusal::Members { members: members.len() });
+            return Err(CommandError::InvalidMembers { members: members.len() });
         }
-        let group = Formed { cluster, stores }.metadata_group();
+        let group = FormationRecord { cluster, stores: data_dirs }.metadata_group();
         let in_use = group.replicas.values().copied().max().unwrap_or_default();
         let (voters, observers) = group.replicas.into_iter().partition(|(_, replica)| group.voters.contains(replica));
         self.identity = Some(cluster);
         self.members = members;
         self.metadata = Placement { shard: ShardId::METADATA, replicas: voters };
         self.observers = observers;
-        self.replica_ids = ReplicaIds::after(highest_replica.max(in_use));
-        Ok(Applied::Formed { cluster })
+        self.replica_ids = ReplicaIdAllocator::after(highest_replica.max(in_use));
+        Ok(CommandOutcome::Formed { cluster })
     }
 
-    fn place(&mut self, map: ShardMap) -> Outcome {
-        self.formed()?;
+    fn place_shards(&mut self, map: ShardMap) -> Outcome {
+        self.require_formed()?;
         let (ours, theirs) = (self.shards.epoch, map.epoch);
         if !self.shards.shards.is_empty() {
-            return Err(CommandRefusal::AlreadyPlaced { epoch: ours });
+            return Err(CommandError::AlreadyPlaced { epoch: ours });
         }
         if ours.0.checked_add(1) != Some(theirs.0) {
-            return Err(CommandRefusal::Epoch { ours, theirs });
+            return Err(CommandError::UnexpectedEpoch { ours, theirs });
         }
         map.check()?;
         for placement in &map.shards {
             for (&node, &replica) in &placement.replicas {
-                self.active(node)?;
+                self.require_active(node)?;
                 if replica <= self.replica_ids.highest() {
-                    return Err(CommandRefusal::ReplicaReused { replica });
+                    return Err(CommandError::ReplicaReused { replica });
                 }
             }
             let (shard, replicas) = (placement.shard, placement.replicas.len());
             if replicas > limits::REPLICATION_MAX as usize {
-                return Err(CommandRefusal::ReplicasFull { shard, replicas });
+                return Err(CommandError::TooManyReplicas { shard, replicas });
             }
         }
         let most = map.shards.iter().map(|placement| placement.replicas.len()).max().unwrap_or_default();
         self.copies = u32::try_from(most).expect("the replica count was checked above");
-        self.replica_ids = ReplicaIds::after(self.replica_ids.highest().max(map.highest_replica()));
+        self.replica_ids = ReplicaIdAllocator::after(self.replica_ids.highest().max(map.highest_replica()));
         let founders = |placement: &Placement| (placement.shard, placement.replicas.values().copied().collect());
         self.founders = map.shards.iter().map(founders).collect();
         self.shards = map;
-        Ok(Applied::Placed { epoch: theirs })
+        Ok(CommandOutcome::Placed { epoch: theirs })
     }
 
     fn begin_move(
@@ -136,289 +136,289 @@ impl Cluster {
         why: MoveReason,
         expects: Epoch,
     ) -> Outcome {
-        self.placed()?;
+        self.require_placed()?;
         if expects != self.shards.epoch {
-            return Err(CommandRefusal::Outdated { ours: self.shards.epoch, expected: expects });
+            return Err(CommandError::Outdated { ours: self.shards.epoch, expected: expects });
         }
-        let placement = self.placement(shard).ok_or(CommandRefusal::NoShard { shard })?;
+        let placement = self.placement(shard).ok_or(CommandError::NoShard { shard })?;
         if let Some(before) = self.moves.get(&shard) {
-            return Err(CommandRefusal::UnderWay { shard, id: before.id });
+            return Err(CommandError::MoveInProgress { shard, id: before.id });
         }
         if self.moves.len() >= limits::MOVES_MAX {
-            return Err(CommandRefusal::MovesFull { moves: self.moves.len() });
+            return Err(CommandError::TooManyMoves { moves: self.moves.len() });
         }
-        let gone = remove.map(|node| held(placement, node)).transpose()?;
-        match (add, gone) {
-            (None, None) => return Err(CommandRefusal::EmptyMove { shard }),
-            (None, Some(Seat { node, .. })) if placement.replicas.len() == 1 => {
-                return Err(CommandRefusal::LastReplica { shard, node });
+        let leaving = remove.map(|node| replica_on(placement, node)).transpose()?;
+        match (add, leaving) {
+            (None, None) => return Err(CommandError::EmptyMove { shard }),
+            (None, Some(ReplicaLocation { node, .. })) if placement.replicas.len() == 1 => {
+                return Err(CommandError::LastReplica { shard, node });
             }
             (Some(_), None) if placement.replicas.len() >= replicas_max(shard) => {
-                return Err(CommandRefusal::ReplicasFull { shard, replicas: placement.replicas.len() });
+                return Err(CommandError::TooManyReplicas { shard, replicas: placement.replicas.len() });
             }
             (Some(_), _) | (None, Some(_)) => {}
         }
         if let Some(node) = add {
             self.check_target(placement, node, remove)?;
         }
-        let id = MoveId(next(self.highest_move.0)?);
-        let come = add.map(|node| self.seat_for(shard, node)).transpose()?;
-        let begun = Move { id, shard, add: come, remove: gone, why, confirmed: false, also: None };
-        self.replica_ids = ReplicaIds::after(self.replica_ids.highest().max(come.map_or(ReplicaId(0), |s| s.replica)));
+        let id = MoveId(checked_increment(self.highest_move.0)?);
+        let joining = add.map(|node| self.new_replica_location(shard, node)).transpose()?;
+        let begun = Move { id, shard, add: joining, remove: leaving, why, confirmed: false, also: None };
+        self.replica_ids = ReplicaIdAllocator::after(self.replica_ids.highest().max(joining.map_or(ReplicaId(0), |s| s.replica)));
         self.highest_move = id;
         let replaced = self.moves.insert(shard, begun);
         assert!(replaced.is_none(), "move {id} overwrote another move of {shard}");
-        Ok(Applied::Began { begun })
+        Ok(CommandOutcome::MoveStarted { begun })
     }
 
     /// Checks that `node` can take a new replica of the shard, given that the replica on `remove` is leaving.
-    fn check_target(&self, placement: &Placement, node: NodeId, remove: Option<NodeId>) -> Result<(), CommandRefusal> {
-        self.active(node)?;
+    fn check_target(&self, placement: &Placement, node: NodeId, remove: Option<NodeId>) -> Result<(), CommandError> {
+        self.require_active(node)?;
         if let Some(replica) = placement.replicas.get(&node) {
             // A node never holds two replicas of a shard, so the existing one must be lost and leaving.
             if remove != Some(node) || !self.lost.contains(replica) {
-                return Err(CommandRefusal::Held { shard: placement.shard, node });
+                return Err(CommandError::ReplicaExists { shard: placement.shard, node });
             }
         }
-        let onto = self.moves.values().filter(|under_way| under_way.add.is_some_and(|seat| seat.node == node));
+        let onto = self.moves.values().filter(|active_move| active_move.add.is_some_and(|location| location.node == node));
         let moves = onto.count();
         if moves >= limits::MOVES_PER_NODE_MAX {
-            return Err(CommandRefusal::NodeBusy { node, moves });
+            return Err(CommandError::NodeBusy { node, moves });
         }
         Ok(())
     }
 
     /// Returns the replica that will become a voter on `node`. For the metadata group, this is the node's existing observer.
-    fn seat_for(&self, shard: ShardId, node: NodeId) -> Result<Seat, CommandRefusal> {
+    fn new_replica_location(&self, shard: ShardId, node: NodeId) -> Result<ReplicaLocation, CommandError> {
         let observer = self.observers.get(&node).copied().filter(|_| shard == ShardId::METADATA);
         let replica = match observer {
             Some(replica) => replica,
-            None => ReplicaId(next(self.replica_ids.highest().0)?),
+            None => ReplicaId(checked_increment(self.replica_ids.highest().0)?),
         };
-        Ok(Seat { node, replica })
+        Ok(ReplicaLocation { node, replica })
     }
 
     fn end_move(&mut self, id: MoveId) -> Outcome {
-        let ended = self.under_way(id)?;
-        let epoch = Epoch(next(self.shards.epoch.0)?);
+        let ended = self.active_move(id)?;
+        let epoch = Epoch(checked_increment(self.shards.epoch.0)?);
         if ended.shard == ShardId::METADATA {
             (self.metadata, self.observers) = self.metadata_after(&ended);
         } else {
             let placement = self.shards.shards.iter_mut().find(|placement| placement.shard == ended.shard);
-            let placement = placement.ok_or(CommandRefusal::NoShard { shard: ended.shard })?;
-            ended.carry_out(&mut placement.replicas);
+            let placement = placement.ok_or(CommandError::NoShard { shard: ended.shard })?;
+            ended.apply_to(&mut placement.replicas);
         }
         self.shards.epoch = epoch;
-        self.forget(&ended);
-        Ok(Applied::Ended { ended, epoch })
+        self.remove_move(&ended);
+        Ok(CommandOutcome::MoveEnded { ended, epoch })
     }
 
     fn confirm_move(&mut self, id: MoveId) -> Outcome {
-        let shard = self.under_way(id)?.shard;
-        let confirmed = self.moves.get_mut(&shard).ok_or(CommandRefusal::NoMove { id })?;
+        let shard = self.active_move(id)?.shard;
+        let confirmed = self.moves.get_mut(&shard).ok_or(CommandError::NoMove { id })?;
         if std::mem::replace(&mut confirmed.confirmed, true) {
-            return Ok(Applied::Nothing);
+            return Ok(CommandOutcome::Nothing);
         }
-        Ok(Applied::Confirmed { confirmed: *confirmed })
+        Ok(CommandOutcome::Confirmed { confirmed: *confirmed })
     }
 
-    fn widen_move(&mut self, id: MoveId, node: NodeId) -> Outcome {
-        let Move { shard, add, remove, also, confirmed, .. } = self.under_way(id)?;
-        let placement = self.placement(shard).ok_or(CommandRefusal::NoShard { shard })?;
-        let gone = held(placement, node)?;
-        if also == Some(gone) {
-            return Ok(Applied::Nothing);
+    fn extend_removal(&mut self, id: MoveId, node: NodeId) -> Outcome {
+        let Move { shard, add, remove, also, confirmed, .. } = self.active_move(id)?;
+        let placement = self.placement(shard).ok_or(CommandError::NoShard { shard })?;
+        let leaving = replica_on(placement, node)?;
+        if also == Some(leaving) {
+            return Ok(CommandOutcome::Nothing);
         }
-        let is_removal = add.is_none() && remove.is_some_and(|seat| seat != gone);
+        let is_removal = add.is_none() && remove.is_some_and(|location| location != leaving);
         if !confirmed || !is_removal || also.is_some() {
-            return Err(CommandRefusal::NotWidened { id });
+            return Err(CommandError::CannotExtendRemoval { id });
         }
         if placement.replicas.len() <= 2 {
-            return Err(CommandRefusal::LastReplica { shard, node });
+            return Err(CommandError::LastReplica { shard, node });
         }
-        let widened = self.moves.get_mut(&shard).ok_or(CommandRefusal::NoMove { id })?;
-        widened.also = Some(gone);
-        Ok(Applied::Widened { widened: *widened })
+        let widened = self.moves.get_mut(&shard).ok_or(CommandError::NoMove { id })?;
+        widened.also = Some(leaving);
+        Ok(CommandOutcome::RemovalExtended { widened: *widened })
     }
 
     fn cancel_move(&mut self, id: MoveId) -> Outcome {
-        let cancelled = self.under_way(id)?;
+        let cancelled = self.active_move(id)?;
         if cancelled.confirmed {
-            return Err(CommandRefusal::Confirmed { id });
+            return Err(CommandError::AlreadyConfirmed { id });
         }
-        self.forget(&cancelled);
-        Ok(Applied::Cancelled { cancelled })
+        self.remove_move(&cancelled);
+        Ok(CommandOutcome::Cancelled { cancelled })
     }
 
-    fn under_way(&self, id: MoveId) -> Result<Move, CommandRefusal> {
-        self.moves.values().find(|under_way| under_way.id == id).copied().ok_or(CommandRefusal::NoMove { id })
+    fn active_move(&self, id: MoveId) -> Result<Move, CommandError> {
+        self.moves.values().find(|active_move| active_move.id == id).copied().ok_or(CommandError::NoMove { id })
     }
 
     /// Removes a finished or cancelled move, and forgets lost replicas that are no longer placed.
-    fn forget(&mut self, over: &Move) {
+    fn remove_move(&mut self, over: &Move) {
         self.moves.remove(&over.shard);
-        let seated = self.seated();
-        self.lost.retain(|replica| seated.contains(replica));
+        let placed_replicas = self.placed_replicas();
+        self.lost.retain(|replica| placed_replicas.contains(replica));
     }
 
     /// Returns the replicas that vote in any group or are joining one.
-    fn seated(&self) -> BTreeSet<ReplicaId> {
+    fn placed_replicas(&self) -> BTreeSet<ReplicaId> {
         let voters = self.groups().flat_map(|placement| placement.replicas.values().copied());
-        let joining = self.moves.values().filter_map(|under_way| under_way.add.map(|seat| seat.replica));
+        let joining = self.moves.values().filter_map(|active_move| active_move.add.map(|location| location.replica));
         voters.chain(joining).collect()
     }
 
-    fn add_node(&mut self, node: NodeId, member: Member) -> Outcome {
-        self.formed()?;
+    fn add_node(&mut self, node: NodeId, member: ClusterMember) -> Outcome {
+        self.require_formed()?;
         if !(1..=u64::from(u32::MAX)).contains(&node.0) {
-            return Err(CommandRefusal::NodeId { node });
+            return Err(CommandError::InvalidNodeId { node });
         }
         if let Some(before) = self.members.get(&node) {
             let state = before.state;
-            let same = *before == Member { state, ..member } && state != MemberState::Removed;
-            return if same { Ok(Applied::Nothing) } else { Err(CommandRefusal::NodeUsed { node, state }) };
+            let same = *before == ClusterMember { state, ..member } && state != MemberState::Removed;
+            return if same { Ok(CommandOutcome::Nothing) } else { Err(CommandError::NodeIdTaken { node, state }) };
         }
         if !(1..=limits::ADDRESS_BYTES_MAX).contains(&member.address.len()) {
-            return Err(CommandRefusal::Address { bytes: member.address.len() });
+            return Err(CommandError::InvalidAddress { bytes: member.address.len() });
         }
         if member.zone.len() > limits::ZONE_BYTES_MAX {
-            return Err(CommandRefusal::Zone { bytes: member.zone.len() });
+            return Err(CommandError::InvalidZone { bytes: member.zone.len() });
         }
-        self.check_store(member.store)?;
+        self.require_unused_data_dir(member.store)?;
         let present = self.members.iter().filter(|(_, other)| other.state != MemberState::Removed);
         if let Some((node, _)) = present.clone().find(|(_, other)| other.address == member.address) {
-            return Err(CommandRefusal::AddressUsed { node: *node });
+            return Err(CommandError::AddressTaken { node: *node });
         }
         let (nodes, ever) = (present.count(), self.members.len());
         if nodes >= limits::NODES_MAX || ever >= limits::NODES_EVER_MAX {
-            return Err(CommandRefusal::NodesFull { nodes, ever });
+            return Err(CommandError::TooManyNodes { nodes, ever });
         }
-        let observer = ReplicaId(next(self.replica_ids.highest().0)?);
-        self.replica_ids = ReplicaIds::after(observer);
+        let observer = ReplicaId(checked_increment(self.replica_ids.highest().0)?);
+        self.replica_ids = ReplicaIdAllocator::after(observer);
         self.observers.insert(node, observer);
         let state = member.state;
         let replaced = self.members.insert(node, member);
         assert!(replaced.is_none(), "adding node {node} overwrote an existing member");
-        Ok(Applied::NodeChanged { node, state })
+        Ok(CommandOutcome::NodeChanged { node, state })
     }
 
     /// Switches a node between active and draining.
     fn set_state(&mut self, node: NodeId, state: MemberState) -> Outcome {
-        let before = self.present(node)?.state;
+        let before = self.require_member(node)?.state;
         if before == state {
-            return Ok(Applied::Nothing);
+            return Ok(CommandOutcome::Nothing);
         }
         self.members.entry(node).and_modify(|member| member.state = state);
-        Ok(Applied::NodeChanged { node, state })
+        Ok(CommandOutcome::NodeChanged { node, state })
     }
 
     fn remove_node(&mut self, node: NodeId) -> Outcome {
-        self.formed()?;
-        let member = self.members.get(&node).ok_or(CommandRefusal::NoMember { node })?;
+        self.require_formed()?;
+        let member = self.members.get(&node).ok_or(CommandError::NotMember { node })?;
         if member.state == MemberState::Removed {
-            return Ok(Applied::Nothing);
+            return Ok(CommandOutcome::Nothing);
         }
-        if let Some(under_way) = self.moves.values().find(|under_way| under_way.involves(node)) {
-            return Err(CommandRefusal::InMove { node, shard: under_way.shard, id: under_way.id });
+        if let Some(active_move) = self.moves.values().find(|active_move| active_move.involves(node)) {
+            return Err(CommandError::InMove { node, shard: active_move.shard, id: active_move.id });
         }
         let holding =
             self.groups().filter(|placement| placement.replicas.contains_key(&node)).map(|placement| placement.shard);
         let holding: Vec<ShardId> = holding.collect();
         if let Some(&first) = holding.first() {
-            return Err(CommandRefusal::NotEmpty { node, groups: holding.len(), first });
+            return Err(CommandError::NotEmpty { node, groups: holding.len(), first });
         }
         let state = MemberState::Removed;
         self.observers.remove(&node);
         self.members.entry(node).and_modify(|member| member.state = state);
-        Ok(Applied::NodeChanged { node, state })
+        Ok(CommandOutcome::NodeChanged { node, state })
     }
 
-    fn replace_store(&mut self, node: NodeId, store: StoreId) -> Outcome {
-        if self.present(node)?.store == store {
-            return Ok(Applied::Nothing);
+    fn replace_data_dir(&mut self, node: NodeId, data_dir: DataDirId) -> Outcome {
+        if self.require_member(node)?.store == data_dir {
+            return Ok(CommandOutcome::Nothing);
         }
-        self.check_store(store)?;
+        self.require_unused_data_dir(data_dir)?;
         let voters = self.groups().filter_map(|placement| placement.replicas.get(&node).copied());
-        let joining = self.moves.values().filter_map(|under_way| under_way.add).filter(|seat| seat.node == node);
-        let gone: BTreeSet<ReplicaId> = voters.chain(joining.map(|seat| seat.replica)).collect();
-        let lost = gone.difference(&self.lost).count();
-        let observer = ReplicaId(next(self.replica_ids.highest().0)?);
+        let joining = self.moves.values().filter_map(|active_move| active_move.add).filter(|location| location.node == node);
+        let leaving: BTreeSet<ReplicaId> = voters.chain(joining.map(|location| location.replica)).collect();
+        let lost = leaving.difference(&self.lost).count();
+        let observer = ReplicaId(checked_increment(self.replica_ids.highest().0)?);
         // Invalidate any plan that was based on these replicas.
-        let epoch = if lost > 0 { Epoch(next(self.shards.epoch.0)?) } else { self.shards.epoch };
-        self.replica_ids = ReplicaIds::after(observer);
+        let epoch = if lost > 0 { Epoch(checked_increment(self.shards.epoch.0)?) } else { self.shards.epoch };
+        self.replica_ids = ReplicaIdAllocator::after(observer);
         self.observers.insert(node, observer);
         self.shards.epoch = epoch;
         if !mutant!(ReplicaIdReused) {
-            self.lost.extend(gone);
+            self.lost.extend(leaving);
         }
-        self.members.entry(node).and_modify(|member| member.store = store);
-        Ok(Applied::StoreReplaced { node, lost })
+        self.members.entry(node).and_modify(|member| member.store = data_dir);
+        Ok(CommandOutcome::DataDirReplaced { node, lost })
     }
 
-    fn set_replication(&mut self, copies: u32) -> Outcome {
-        self.placed()?;
-        if !limits::REPLICATION_ALLOWED.contains(&copies) {
-            return Err(CommandRefusal::Copies { copies });
+    fn set_replication(&mut self, replication_factor: u32) -> Outcome {
+        self.require_placed()?;
+        if !limits::REPLICATION_ALLOWED.contains(&replication_factor) {
+            return Err(CommandError::InvalidReplicationFactor { replication_factor });
         }
         let nodes = self.members.values().filter(|member| member.state == MemberState::Active).count();
-        if (copies as usize) > nodes {
-            return Err(CommandRefusal::TooFewNodes { copies, nodes });
+        if (replication_factor as usize) > nodes {
+            return Err(CommandError::TooFewNodes { replication_factor, nodes });
         }
-        if copies == self.copies {
-            return Ok(Applied::Nothing);
+        if replication_factor == self.copies {
+            return Ok(CommandOutcome::Nothing);
         }
-        self.copies = copies;
-        Ok(Applied::ReplicationSet { copies })
+        self.copies = replication_factor;
+        Ok(CommandOutcome::ReplicationSet { replication_factor })
     }
 
-    fn raise_level(&mut self, level: Level) -> Outcome {
-        self.formed()?;
-        if level <= self.level {
-            return Ok(Applied::Nothing);
+    fn raise_version(&mut self, cluster_version: ClusterVersion) -> Outcome {
+        self.require_formed()?;
+        if cluster_version <= self.level {
+            return Ok(CommandOutcome::Nothing);
         }
-        self.level = level;
-        Ok(Applied::LevelRaised { level })
+        self.level = cluster_version;
+        Ok(CommandOutcome::VersionRaised { cluster_version })
     }
 
-    fn formed(&self) -> Result<(), CommandRefusal> {
-        self.identity.map(|_| ()).ok_or(CommandRefusal::NotFormed)
+    fn require_formed(&self) -> Result<(), CommandError> {
+        self.identity.map(|_| ()).ok_or(CommandError::NotFormed)
     }
 
-    fn placed(&self) -> Result<(), CommandRefusal> {
-        self.formed()?;
-        if self.shards.shards.is_empty() { Err(CommandRefusal::NotPlaced) } else { Ok(()) }
+    fn require_placed(&self) -> Result<(), CommandError> {
+        self.require_formed()?;
+        if self.shards.shards.is_empty() { Err(CommandError::NotPlaced) } else { Ok(()) }
     }
 
     /// Returns a member, or an error if it is unknown or removed.
-    fn present(&self, node: NodeId) -> Result<&Member, CommandRefusal> {
-        self.formed()?;
-        let member = self.members.get(&node).ok_or(CommandRefusal::NoMember { node })?;
+    fn require_member(&self, node: NodeId) -> Result<&ClusterMember, CommandError> {
+        self.require_formed()?;
+        let member = self.members.get(&node).ok_or(CommandError::NotMember { node })?;
         match member.state {
-            MemberState::Removed => Err(CommandRefusal::NotActive { node, state: member.state }),
+            MemberState::Removed => Err(CommandError::NotActive { node, state: member.state }),
             MemberState::Active | MemberState::Draining => Ok(member),
         }
     }
 
     /// Checks that a node can be given replicas.
-    fn active(&self, node: NodeId) -> Result<(), CommandRefusal> {
-        let state = self.members.get(&node).ok_or(CommandRefusal::NoMember { node })?.state;
-        if state == MemberState::Active { Ok(()) } else { Err(CommandRefusal::NotActive { node, state }) }
+    fn require_active(&self, node: NodeId) -> Result<(), CommandError> {
+        let state = self.members.get(&node).ok_or(CommandError::NotMember { node })?.state;
+        if state == MemberState::Active { Ok(()) } else { Err(CommandError::NotActive { node, state }) }
     }
 
     /// Checks that no current or removed member uses this data directory.
-    fn check_store(&self, store: StoreId) -> Result<(), CommandRefusal> {
-        match self.members.iter().find(|(_, member)| member.store == store) {
-            Some((node, _)) => Err(CommandRefusal::StoreUsed { store, node: *node }),
+    fn require_unused_data_dir(&self, data_dir: DataDirId) -> Result<(), CommandError> {
+        match self.members.iter().find(|(_, member)| member.store == data_dir) {
+            Some((node, _)) => Err(CommandError::DataDirTaken { data_dir, node: *node }),
             None => Ok(()),
         }
     }
 }
 
 /// Returns the shard's replica on `node`.
-fn held(placement: &Placement, node: NodeId) -> Result<Seat, CommandRefusal> {
+fn replica_on(placement: &Placement, node: NodeId) -> Result<ReplicaLocation, CommandError> {
     let replica = placement.replicas.get(&node).copied();
-    let replica = replica.ok_or(CommandRefusal::NotHeld { shard: placement.shard, node })?;
-    Ok(Seat { node, replica })
+    let replica = replica.ok_or(CommandError::NoReplica { shard: placement.shard, node })?;
+    Ok(ReplicaLocation { node, replica })
 }
 
 /// Returns the maximum number of voters in a group.

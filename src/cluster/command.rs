@@ -3,22 +3,22 @@
 use std::collections::BTreeMap;
 
 use millpond_base::access::{TenantLimits, Token, TokenHash};
-use millpond_base::class::Class;
-use millpond_base::id::{ClusterId, Epoch, Level, NodeId, ReplicaId, ShardId, StoreId};
+use millpond_base::class::ErrorClass;
+use millpond_base::id::{ClusterId, Epoch, ClusterVersion, NodeId, ReplicaId, ShardId, DataDirId};
 use millpond_base::limits;
 use millpond_placement::{MemberState, Move, MoveId, MoveReason, PlacementError, ShardMap};
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterError, Member, decode, encode};
+use super::{ClusterError, ClusterMember, decode, encode};
 
 /// A change to the replicated state. Add new variants at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Command {
+pub enum ClusterCommand {
     /// Sets the cluster id and the initial members. This is the first command, and is identical on every node that proposes it.
     Form {
         cluster: ClusterId,
         /// The initial members.
-        members: BTreeMap<NodeId, Member>,
+        members: BTreeMap<NodeId, ClusterMember>,
         /// The highest replica id used by the metadata group itself.
         highest_replica: ReplicaId,
     },
@@ -48,7 +48,7 @@ pub enum Command {
         /// An id that has never been used.
         node: NodeId,
         /// The id of the node's data directory.
-        store: StoreId,
+        store: DataDirId,
         /// The address that peers connect to.
         address: String,
         /// Empty if the node has no zone.
@@ -64,7 +64,7 @@ pub enum Command {
     ReplaceStore {
         node: NodeId,
         /// The id of the new data directory.
-        store: StoreId,
+        store: DataDirId,
     },
     /// Sets the replication factor of all shards.
     SetReplication {
@@ -80,7 +80,7 @@ pub enum Command {
         remove: NodeId,
     },
     /// Raises the cluster version once every node supports it. Nodes cannot be downgraded afterwards.
-    RaiseLevel { level: Level },
+    RaiseLevel { level: ClusterVersion },
     /// Creates an access token.
     CreateToken {
         /// The hash by which the token is looked up.
@@ -97,17 +97,17 @@ pub enum Command {
     },
 }
 
-impl Command {
+impl ClusterCommand {
     /// Encodes the command as a Raft proposal.
     pub fn encode(&self) -> Vec<u8> {
-        encode(self.needs(), self)
+        encode(self.min_cluster_version(), self)
     }
 
     /// Returns the minimum cluster version for proposing this command. Nodes that do not support that version would stop on it.
-    pub fn needs(&self) -> Level {
+    pub fn min_cluster_version(&self) -> ClusterVersion {
         match self {
-            Self::RaiseLevel { level } => *level,
-            Self::CreateToken { .. } | Self::RevokeToken { .. } | Self::SetTenant { .. } => Level::ACCESS,
+            Self::RaiseLevel { level: cluster_version } => *cluster_version,
+            Self::CreateToken { .. } | Self::RevokeToken { .. } | Self::SetTenant { .. } => ClusterVersion::ACCESS,
             Self::Form { .. }
             | Self::PlaceShards { .. }
             | Self::BeginMove { .. }
@@ -120,7 +120,7 @@ impl Command {
             | Self::ReplaceStore { .. }
             | Self::SetReplication { .. }
             | Self::ConfirmMove { .. }
-            | Self::WidenMove { .. } => Level::FIRST,
+            | Self::WidenMove { .. } => ClusterVersion::FIRST,
         }
     }
 
@@ -132,7 +132,7 @@ impl Command {
 
 /// The result of applying a command, which is the same on every node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Applied {
+pub enum CommandOutcome {
     /// Nothing changed: the entry was a new leader's empty entry, or the command was already in effect.
     Nothing,
     /// The cluster was formed.
@@ -143,12 +143,12 @@ pub enum Applied {
         epoch: Epoch,
     },
     /// A move started.
-    Began {
+    MoveStarted {
         /// The move, including the id of the joining replica.
         begun: Move,
     },
     /// A move finished.
-    Ended {
+    MoveEnded {
         ended: Move,
         /// The epoch of the new shard map.
         epoch: Epoch,
@@ -156,38 +156,38 @@ pub enum Applied {
     /// A move was confirmed, so its group may change its voters.
     Confirmed { confirmed: Move },
     /// A removal was extended to a second replica.
-    Widened { widened: Move },
+    RemovalExtended { widened: Move },
     /// A move was cancelled.
     Cancelled { cancelled: Move },
     /// A node was added or its membership state changed.
     NodeChanged { node: NodeId, state: MemberState },
     /// A node's data directory was replaced.
-    StoreReplaced {
+    DataDirReplaced {
         /// The node.
         node: NodeId,
         /// The number of voting or joining replicas lost with the old directory.
         lost: usize,
     },
     /// The replication factor changed.
-    ReplicationSet { copies: u32 },
+    ReplicationSet { replication_factor: u32 },
     /// The cluster version was raised.
-    LevelRaised { level: Level },
+    VersionRaised { cluster_version: ClusterVersion },
     /// A token or a tenant's limits changed.
     AccessChanged,
     /// The command was rejected and the state is unchanged.
-    Refused { why: CommandRefusal },
+    Refused { why: CommandError },
 }
 
 /// The reason why a command was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CommandRefusal {
+pub enum CommandError {
     #[error("the cluster is already formed with id {ours} and cannot become {theirs}")]
     OtherCluster { ours: ClusterId, theirs: ClusterId },
     /// The initial members are invalid.
     #[error(
         "cannot form a cluster from these {members} members: their number, ids, data directories, addresses or zones are invalid"
     )]
-    Members { members: usize },
+    InvalidMembers { members: usize },
     #[error("the cluster is not formed yet")]
     NotFormed,
     #[error("the shards are not placed yet")]
@@ -196,11 +196,11 @@ pub enum CommandRefusal {
     AlreadyPlaced { epoch: Epoch },
     /// The first shard map does not have the next epoch.
     #[error("shard map epoch {theirs} does not follow the current epoch {ours}")]
-    Epoch { ours: Epoch, theirs: Epoch },
+    UnexpectedEpoch { ours: Epoch, theirs: Epoch },
     #[error("the shard map is invalid")]
-    Map(#[from] PlacementError),
+    InvalidMap(#[from] PlacementError),
     #[error("node {node} is not a member of the cluster")]
-    NoMember { node: NodeId },
+    NotMember { node: NodeId },
     #[error("replica id {replica} has already been used")]
     ReplicaReused { replica: ReplicaId },
     #[error("the move was planned against shard map epoch {expected}, but the current epoch is {ours}")]
@@ -211,52 +211,52 @@ pub enum CommandRefusal {
     EmptyMove { shard: ShardId },
     /// A shard can have only one move at a time.
     #[error("move {id} of {shard} is still in progress")]
-    UnderWay { shard: ShardId, id: MoveId },
+    MoveInProgress { shard: ShardId, id: MoveId },
     #[error("the limit of {moves} concurrent moves is reached")]
-    MovesFull { moves: usize },
+    TooManyMoves { moves: usize },
     #[error("the limit of {moves} concurrent moves to node {node} is reached")]
     NodeBusy { node: NodeId, moves: usize },
     #[error("node {node} has no replica of {shard}")]
-    NotHeld { shard: ShardId, node: NodeId },
+    NoReplica { shard: ShardId, node: NodeId },
     /// A node holds at most one replica of a shard.
     #[error("node {node} already has a replica of {shard}")]
-    Held { shard: ShardId, node: NodeId },
+    ReplicaExists { shard: ShardId, node: NodeId },
     /// The node is draining or removed.
     #[error("node {node} is {state}")]
     NotActive { node: NodeId, state: MemberState },
     #[error("cannot remove the last replica of {shard}, on node {node}")]
     LastReplica { shard: ShardId, node: NodeId },
     #[error("{shard} has {replicas} replicas and cannot have more")]
-    ReplicasFull { shard: ShardId, replicas: usize },
+    TooManyReplicas { shard: ShardId, replicas: usize },
     #[error("move {id} is not in progress")]
     NoMove { id: MoveId },
     /// The group's voters may already have changed.
     #[error("move {id} is confirmed and can no longer be cancelled")]
-    Confirmed { id: MoveId },
+    AlreadyConfirmed { id: MoveId },
     #[error(
         "cannot remove a second replica in move {id}: the move is unconfirmed, adds a replica, or already removes two"
     )]
-    NotWidened { id: MoveId },
+    CannotExtendRemoval { id: MoveId },
     #[error("invalid node id {node}: must be between 1 and {}", u32::MAX)]
-    NodeId { node: NodeId },
+    InvalidNodeId { node: NodeId },
     /// The id belongs to a current or removed member.
     #[error("node id {node} is already taken ({state}); give the new node an id that has never been used")]
-    NodeUsed { node: NodeId, state: MemberState },
+    NodeIdTaken { node: NodeId, state: MemberState },
     /// The data directory belongs to a current or removed member.
-    #[error("data directory {store} belongs to node {node}")]
-    StoreUsed { store: StoreId, node: NodeId },
+    #[error("data directory {data_dir} belongs to node {node}")]
+    DataDirTaken { data_dir: DataDirId, node: NodeId },
     #[error("the address is {bytes} bytes long, but must be 1 to {} bytes", limits::ADDRESS_BYTES_MAX)]
-    Address { bytes: usize },
+    InvalidAddress { bytes: usize },
     #[error("node {node} already uses that address")]
-    AddressUsed { node: NodeId },
+    AddressTaken { node: NodeId },
     #[error("the zone name is {bytes} bytes long, but the limit is {}", limits::ZONE_BYTES_MAX)]
-    Zone { bytes: usize },
+    InvalidZone { bytes: usize },
     #[error(
         "too many nodes: the cluster has {nodes}, or {ever} including removed ones; the limits are {} and {}",
         limits::NODES_MAX,
         limits::NODES_EVER_MAX
     )]
-    NodesFull {
+    TooManyNodes {
         /// The number of current members.
         nodes: usize,
         /// The number of current and removed members.
@@ -266,18 +266,18 @@ pub enum CommandRefusal {
     NotEmpty { node: NodeId, groups: usize, first: ShardId },
     #[error("node {node} is involved in move {id} of {shard}")]
     InMove { node: NodeId, shard: ShardId, id: MoveId },
-    #[error("the replication factor must be 1, 3 or 5, not {copies}")]
-    Copies { copies: u32 },
-    #[error("replication factor {copies} needs that many active nodes, but the cluster has {nodes}")]
-    TooFewNodes { copies: u32, nodes: usize },
+    #[error("the replication factor must be 1, 3 or 5, not {replication_factor}")]
+    InvalidReplicationFactor { replication_factor: u32 },
+    #[error("replication factor {replication_factor} needs that many active nodes, but the cluster has {nodes}")]
+    TooFewNodes { replication_factor: u32, nodes: usize },
     /// The cluster version is too low for this command.
     #[error(
         "the cluster version does not support tokens or tenant limits yet: run `millpond upgrade finish` once every node runs this \
          build"
     )]
-    Level,
+    ClusterVersionTooLow,
     #[error("token `{name}` already exists: revoke it first, or choose another name")]
-    TokenUsed { name: String },
+    TokenExists { name: String },
     #[error("token `{name}` does not exist")]
     NoToken { name: String },
     #[error(
@@ -288,61 +288,61 @@ pub enum CommandRefusal {
         limits::TOKEN_PARTS_MAX,
         limits::TOKEN_GRANT_BYTES_MAX
     )]
-    Token,
+    InvalidToken,
     #[error("`{}` is not a valid tenant name", tenant.escape_debug())]
-    Tenant { tenant: String },
+    InvalidTenant { tenant: String },
     #[error("the cluster can store at most {most} {what}")]
-    AccessFull { what: &'static str, most: usize },
+    TooManyAccessEntries { what: &'static str, most: usize },
     /// An id or the epoch would overflow.
     #[error("replica ids, move ids or shard map epochs are exhausted")]
-    NumbersSpent,
+    IdsExhausted,
 }
 
-impl CommandRefusal {
-    pub fn class(&self) -> Class {
+impl CommandError {
+    pub fn class(&self) -> ErrorClass {
         match self {
             // These may succeed once the state has changed.
             Self::NotFormed
             | Self::NotPlaced
-            | Self::Epoch { .. }
+            | Self::UnexpectedEpoch { .. }
             | Self::Outdated { .. }
-            | Self::UnderWay { .. }
-            | Self::MovesFull { .. }
+            | Self::MoveInProgress { .. }
+            | Self::TooManyMoves { .. }
             | Self::NodeBusy { .. }
             | Self::NotEmpty { .. }
-            | Self::InMove { .. } => Class::Retry,
+            | Self::InMove { .. } => ErrorClass::Retry,
             Self::OtherCluster { .. }
-            | Self::Members { .. }
+            | Self::InvalidMembers { .. }
             | Self::AlreadyPlaced { .. }
-            | Self::Map(_)
-            | Self::NoMember { .. }
+            | Self::InvalidMap(_)
+            | Self::NotMember { .. }
             | Self::ReplicaReused { .. }
             | Self::NoShard { .. }
             | Self::EmptyMove { .. }
-            | Self::NotHeld { .. }
-            | Self::Held { .. }
+            | Self::NoReplica { .. }
+            | Self::ReplicaExists { .. }
             | Self::NotActive { .. }
             | Self::LastReplica { .. }
-            | Self::ReplicasFull { .. }
+            | Self::TooManyReplicas { .. }
             | Self::NoMove { .. }
-            | Self::Confirmed { .. }
-            | Self::NotWidened { .. }
-            | Self::NodeId { .. }
-            | Self::NodeUsed { .. }
-            | Self::StoreUsed { .. }
-            | Self::Address { .. }
-            | Self::AddressUsed { .. }
-            | Self::Zone { .. }
-            | Self::NodesFull { .. }
-            | Self::Copies { .. }
+            | Self::AlreadyConfirmed { .. }
+            | Self::CannotExtendRemoval { .. }
+            | Self::InvalidNodeId { .. }
+            | Self::NodeIdTaken { .. }
+            | Self::DataDirTaken { .. }
+            | Self::InvalidAddress { .. }
+            | Self::AddressTaken { .. }
+            | Self::InvalidZone { .. }
+            | Self::TooManyNodes { .. }
+            | Self::InvalidReplicationFactor { .. }
             | Self::TooFewNodes { .. }
-            | Self::Level
-            | Self::TokenUsed { .. }
+            | Self::ClusterVersionTooLow
+            | Self::TokenExists { .. }
             | Self::NoToken { .. }
-            | Self::Token
-            | Self::Tenant { .. }
-            | Self::AccessFull { .. }
-            | Self::NumbersSpent => Class::Refuse,
+            | Self::InvalidToken
+            | Self::InvalidTenant { .. }
+            | Self::TooManyAccessEntries { .. }
+            | Self::IdsExhausted => ErrorClass::Refuse,
         }
     }
 }

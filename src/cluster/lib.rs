@@ -1,6 +1,6 @@
 //! The state of the metadata group: the cluster id, its members, the placement of every replica, and the moves in progress.
 //!
-//! [`Cluster`] is a replicated state machine: applying the same committed commands gives the same state on every node. [`Formation`] runs
+//! [`ClusterState`] is a replicated state machine: applying the same committed commands gives the same state on every node. [`Formation`] runs
 //! before the group exists, and decides whether this node may join one and which peers it accepts. Neither depends on consensus, networking
 //! or files.
 //!
@@ -11,41 +11,41 @@
 //! A command is encoded as MessagePack `[version, command]`, and a snapshot as `[version, state]`. Every release reads version 3; higher
 //! versions require a higher cluster version. The enclosing format checksums both.
 
-mod admit;
+mod tokens;
 mod apply;
 mod command;
-mod duty;
+mod desired;
 mod formation;
-mod level;
-mod steer;
-mod told;
+mod version;
+mod reconcile;
+mod describe;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond_base::access::Access;
-use millpond_base::class::Class;
-use millpond_base::id::{ClusterId, Index, Level, NodeId, ReplicaId, ShardId, StoreId};
-use millpond_placement::{MemberState, Move, MoveId, Placement, ReplicaIds, ShardMap};
+use millpond_base::access::AccessState;
+use millpond_base::class::ErrorClass;
+use millpond_base::id::{ClusterId, Index, ClusterVersion, NodeId, ReplicaId, ShardId, DataDirId};
+use millpond_placement::{MemberState, Move, MoveId, Placement, ReplicaIdAllocator, ShardMap};
 use serde::{Deserialize, Serialize};
 
-pub use command::{Applied, Command, CommandRefusal};
-pub use duty::{Duty, Wanted};
+pub use command::{CommandOutcome, ClusterCommand, CommandError};
+pub use desired::{ReplicaAssignment, DesiredMembers};
 pub use formation::{
-    Ages, Arrival, Belonging, Build, BuildRefusal, Claim, Decision, Enrolled, Fingerprint, FormError, Formation,
-    Formed, Hello, HelloRefusal, Identity, Lived, MetadataGroup, Outside, Roll, Settings, Versions, cluster_id,
+    Generations, ArrivalDecision, JoinRecord, Build, IncompatibleBuild, ClusterClaim, FormationDecision, MembershipEntry, SettingsFingerprint, FormationError, Formation,
+    FormationRecord, Hello, HelloError, NodeIdentity, AnnouncedGeneration, MetadataGroup, NotMember, Membership, FormationSettings, VersionRange, cluster_id,
 };
-pub use level::Upgrade;
-pub use steer::{Group, Step};
+pub use version::UpgradeStatus;
+pub use reconcile::{GroupView, MembershipStep};
 
 /// The range of encoding versions that this build reads.
-const OLDEST: u8 = Level::FIRST.encoding();
-const NEWEST: u8 = Level::NEWEST.encoding();
+const OLDEST: u8 = ClusterVersion::FIRST.encoding();
+const NEWEST: u8 = ClusterVersion::NEWEST.encoding();
 
 /// A current or removed member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
+pub struct ClusterMember {
     /// The id of the node's data directory.
-    pub store: StoreId,
+    pub store: DataDirId,
     /// The address that peers connect to.
     pub address: String,
     pub state: MemberState,
@@ -53,21 +53,21 @@ pub struct Member {
     pub zone: String,
 }
 
-impl Member {
+impl ClusterMember {
     /// Creates an active member.
-    pub fn new(store: StoreId, address: String, zone: String) -> Self {
-        Self { store, address, state: MemberState::Active, zone }
+    pub fn new(data_dir: DataDirId, address: String, zone: String) -> Self {
+        Self { store: data_dir, address, state: MemberState::Active, zone }
     }
 }
 
 /// The replicated state of the metadata group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cluster {
+pub struct ClusterState {
     applied: Index,
     identity: Option<ClusterId>,
-    members: BTreeMap<NodeId, Member>,
+    members: BTreeMap<NodeId, ClusterMember>,
     shards: ShardMap,
-    replica_ids: ReplicaIds,
+    replica_ids: ReplicaIdAllocator,
     /// The initial voters of each shard.
     founders: BTreeMap<ShardId, BTreeSet<ReplicaId>>,
     /// The replication factor, or 0 before the shards are placed.
@@ -83,18 +83,18 @@ pub struct Cluster {
     lost: BTreeSet<ReplicaId>,
     /// Omitted at the first cluster version, whose nodes cannot decode this field.
     #[serde(default = "first_level", skip_serializing_if = "is_first_level")]
-    level: Level,
-    /// Omitted if empty, which it always is below [`Level::ACCESS`].
+    level: ClusterVersion,
+    /// Omitted if empty, which it always is below [`ClusterVersion::ACCESS`].
     #[serde(default, skip_serializing_if = "Access::is_empty")]
-    access: Access,
+    access: AccessState,
 }
 
-fn first_level() -> Level {
-    Level::FIRST
+fn first_cluster_version() -> ClusterVersion {
+    ClusterVersion::FIRST
 }
 
-fn is_first_level(level: &Level) -> bool {
-    *level == Level::FIRST
+fn is_first_cluster_version(cluster_version: &ClusterVersion) -> bool {
+    *cluster_version == ClusterVersion::FIRST
 }
 
 /// An error that prevents this node from following the metadata group.
@@ -117,21 +117,21 @@ pub enum ClusterError {
 }
 
 impl ClusterError {
-    pub fn class(&self) -> Class {
+    pub fn class(&self) -> ErrorClass {
         match self {
-            Self::Version { .. } | Self::Undecodable { .. } => Class::Fatal,
+            Self::Version { .. } | Self::Undecodable { .. } => ErrorClass::Fatal,
         }
     }
 }
 
-impl Default for Cluster {
+impl Default for ClusterState {
     fn default() -> Self {
         Self {
             applied: Index(0),
             identity: None,
             members: BTreeMap::new(),
             shards: ShardMap::default(),
-            replica_ids: ReplicaIds::after(ReplicaId(0)),
+            replica_ids: ReplicaIdAllocator::after(ReplicaId(0)),
             founders: BTreeMap::new(),
             copies: 0,
             metadata: Placement { shard: ShardId::METADATA, replicas: BTreeMap::new() },
@@ -139,20 +139,20 @@ impl Default for Cluster {
             moves: BTreeMap::new(),
             highest_move: MoveId(0),
             lost: BTreeSet::new(),
-            level: Level::FIRST,
-            access: Access::default(),
+            level: ClusterVersion::FIRST,
+            access: AccessState::default(),
         }
     }
 }
 
-impl Cluster {
+impl ClusterState {
     /// Returns the cluster id, or `None` before the cluster is formed.
-    pub fn identity(&self) -> Option<ClusterId> {
+    pub fn id(&self) -> Option<ClusterId> {
         self.identity
     }
 
     /// Returns all members, including removed ones.
-    pub fn members(&self) -> &BTreeMap<NodeId, Member> {
+    pub fn members(&self) -> &BTreeMap<NodeId, ClusterMember> {
         &self.members
     }
 
@@ -163,7 +163,7 @@ impl Cluster {
     }
 
     /// Returns the replication factor, or 0 before the first placement.
-    pub fn copies(&self) -> u32 {
+    pub fn replication_factor(&self) -> u32 {
         self.copies
     }
 
@@ -183,18 +183,18 @@ impl Cluster {
     }
 
     /// Returns the access tokens and tenant limits.
-    pub fn access(&self) -> &Access {
+    pub fn access(&self) -> &AccessState {
         &self.access
     }
 
     /// Returns the allocator from which the first shard map takes its replica ids.
-    pub fn replica_ids(&self) -> ReplicaIds {
+    pub fn replica_ids(&self) -> ReplicaIdAllocator {
         self.replica_ids
     }
 
     /// Returns the initial voters of a shard, regardless of its current membership. Replicas that are added later learn the membership from
     /// the Raft log.
-    pub fn founders(&self, shard: ShardId) -> Option<&BTreeSet<ReplicaId>> {
+    pub fn initial_voters(&self, shard: ShardId) -> Option<&BTreeSet<ReplicaId>> {
         self.founders.get(&shard)
     }
 
@@ -207,14 +207,14 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the payload cannot be decoded. The node must then stop following the group; other nodes may run a newer build.
-    pub fn apply(&mut self, index: Index, payload: &[u8]) -> Result<Applied, ClusterError> {
+    pub fn apply(&mut self, index: Index, payload: &[u8]) -> Result<CommandOutcome, ClusterError> {
         if index <= self.applied {
-            return Ok(Applied::Nothing);
+            return Ok(CommandOutcome::Nothing);
         }
-        let command = if payload.is_empty() { None } else { Some(Command::decode(payload)?) };
+        let command = if payload.is_empty() { None } else { Some(ClusterCommand::decode(payload)?) };
         self.applied = index;
-        let outcome = command.map_or(Ok(Applied::Nothing), |command| self.carry_out(command));
-        Ok(outcome.unwrap_or_else(|why| Applied::Refused { why }))
+        let outcome = command.map_or(Ok(CommandOutcome::Nothing), |command| self.execute(command));
+        Ok(outcome.unwrap_or_else(|why| CommandOutcome::Refused { why }))
     }
 
     /// Encodes the whole state as a snapshot.
@@ -228,8 +228,8 @@ impl Cluster {
     }
 }
 
-fn encode(level: Level, value: &impl Serialize) -> Vec<u8> {
-    rmp_serde::to_vec(&(level.encoding(), value)).expect("serializing plain data cannot fail")
+fn encode(cluster_version: ClusterVersion, value: &impl Serialize) -> Vec<u8> {
+    rmp_serde::to_vec(&(cluster_version.encoding(), value)).expect("serializing plain data cannot fail")
 }
 
 fn decode<T: for<'a> Deserialize<'a>>(what: &'static str, bytes: &[u8]) -> Result<T, ClusterError> {

@@ -10,34 +10,34 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn store(node: u64) -> StoreId {
-    StoreId(100 + u128::from(node))
+fn data_dir_id(node: u64) -> DataDirId {
+    DataDirId(100 + u128::from(node))
 }
 
 fn address(node: u64) -> String {
     format!("host-{node}:1")
 }
 
-fn members(count: u64) -> BTreeMap<NodeId, Member> {
-    let member = |node| (NodeId(node), Member::new(store(node), address(node), String::new()));
+fn members(count: u64) -> BTreeMap<NodeId, ClusterMember> {
+    let member = |node| (NodeId(node), ClusterMember::new(data_dir_id(node), address(node), String::new()));
     (1..=count).map(member).collect()
 }
 
-fn form(count: u64) -> Command {
+fn form(count: u64) -> ClusterCommand {
     let members = members(count);
-    let stores = members.iter().map(|(node, member)| (*node, member.store)).collect();
-    Command::Form { cluster: cluster_id(&stores), members, highest_replica: ReplicaId(count) }
+    let data_dirs = members.iter().map(|(node, member)| (*node, member.store)).collect();
+    ClusterCommand::Form { cluster: cluster_id(&data_dirs), members, highest_replica: ReplicaId(count) }
 }
 
-pub(super) fn apply(cluster: &mut Cluster, command: &Command) -> Applied {
+pub(super) fn apply(cluster: &mut ClusterState, command: &ClusterCommand) -> CommandOutcome {
     cluster.apply(Index(cluster.applied().0 + 1), &command.encode()).unwrap()
 }
 
-fn refused(cluster: &mut Cluster, command: &Command) -> CommandRefusal {
+fn expect_rejected(cluster: &mut ClusterState, command: &ClusterCommand) -> CommandError {
     let before = cluster.clone();
-    let Applied::Refused { why } = apply(cluster, command) else { panic!("the command was not rejected") };
+    let CommandOutcome::Refused { why } = apply(cluster, command) else { panic!("the command was not rejected") };
     assert_eq!(
-        Cluster { applied: before.applied, ..cluster.clone() },
+        ClusterState { applied: before.applied, ..cluster.clone() },
         before,
         "a rejected command must not change the state"
     );
@@ -45,89 +45,89 @@ fn refused(cluster: &mut Cluster, command: &Command) -> CommandRefusal {
 }
 
 /// Returns a cluster of `nodes` nodes with four shards of `copies` replicas each.
-pub(super) fn placed_on(nodes: u64, copies: usize) -> Cluster {
-    let mut cluster = Cluster::default();
+pub(super) fn placed_cluster(nodes: u64, replication_factor: usize) -> ClusterState {
+    let mut cluster = ClusterState::default();
     apply(&mut cluster, &form(nodes));
     let nodes: BTreeSet<_> = cluster.members().keys().copied().collect();
-    let map = plan_initial(&nodes, 4, copies, &mut cluster.replica_ids());
-    assert_eq!(apply(&mut cluster, &Command::PlaceShards { map }), Applied::Placed { epoch: Epoch(1) });
+    let map = plan_initial(&nodes, 4, replication_factor, &mut cluster.replica_ids());
+    assert_eq!(apply(&mut cluster, &ClusterCommand::PlaceShards { map }), CommandOutcome::Placed { epoch: Epoch(1) });
     cluster
 }
 
-fn placed() -> Cluster {
-    placed_on(3, 3)
+fn default_placed_cluster() -> ClusterState {
+    placed_cluster(3, 3)
 }
 
 #[test]
 fn a_cluster_is_formed_once_and_placed() {
-    let cluster = placed();
+    let cluster = default_placed_cluster();
     assert_eq!(cluster.members().len(), 3);
     assert_eq!(cluster.shards().shards.len(), 4);
     assert_eq!(cluster.replica_ids().highest(), ReplicaId(15), "three metadata replicas and twelve shard replicas");
     let mut cluster = cluster;
-    assert_eq!(apply(&mut cluster, &form(3)), Applied::Nothing);
-    assert!(matches!(refused(&mut cluster, &form(2)), CommandRefusal::OtherCluster { .. }));
+    assert_eq!(apply(&mut cluster, &form(3)), CommandOutcome::Nothing);
+    assert!(matches!(expect_rejected(&mut cluster, &form(2)), CommandError::OtherCluster { .. }));
 }
 
 #[test]
 fn empty_and_duplicate_entries_are_no_ops() {
-    let mut cluster = Cluster::default();
-    assert_eq!(cluster.apply(Index(1), &[]).unwrap(), Applied::Nothing);
-    assert_eq!(cluster.apply(Index(1), &form(3).encode()).unwrap(), Applied::Nothing);
-    assert_eq!(cluster.identity(), None);
+    let mut cluster = ClusterState::default();
+    assert_eq!(cluster.apply(Index(1), &[]).unwrap(), CommandOutcome::Nothing);
+    assert_eq!(cluster.apply(Index(1), &form(3).encode()).unwrap(), CommandOutcome::Nothing);
+    assert_eq!(cluster.id(), None);
 }
 
 #[test]
 fn invalid_initial_members_are_rejected() {
-    let mut cluster = Cluster::default();
-    let Command::Form { members, highest_replica, .. } = form(3) else { panic!() };
-    let other = Command::Form { cluster: ClusterId(1), members, highest_replica };
-    assert!(matches!(refused(&mut cluster, &other), CommandRefusal::Members { members: 3 }));
-    assert!(matches!(refused(&mut cluster, &form(0)), CommandRefusal::Members { members: 0 }));
+    let mut cluster = ClusterState::default();
+    let ClusterCommand::Form { members, highest_replica, .. } = form(3) else { panic!() };
+    let other = ClusterCommand::Form { cluster: ClusterId(1), members, highest_replica };
+    assert!(matches!(expect_rejected(&mut cluster, &other), CommandError::InvalidMembers { members: 3 }));
+    assert!(matches!(expect_rejected(&mut cluster, &form(0)), CommandError::InvalidMembers { members: 0 }));
 }
 
 #[test]
 fn invalid_initial_shard_maps_are_rejected() {
-    let good = placed().shards().clone();
+    let good = default_placed_cluster().shards().clone();
     let map = good.clone();
-    assert_eq!(refused(&mut Cluster::default(), &Command::PlaceShards { map }), CommandRefusal::NotFormed);
-    let mut formed = Cluster::default();
+    assert_eq!(expect_rejected(&mut ClusterState::default(), &ClusterCommand::PlaceShards { map }), CommandError::NotFormed);
+    let mut formed = ClusterState::default();
     apply(&mut formed, &form(3));
     let spoiled = |spoil: &dyn Fn(&mut ShardMap)| {
         let mut map = good.clone();
         spoil(&mut map);
-        refused(&mut formed.clone(), &Command::PlaceShards { map })
+        expect_rejected(&mut formed.clone(), &ClusterCommand::PlaceShards { map })
     };
-    assert!(matches!(spoiled(&|map| map.epoch = Epoch(2)), CommandRefusal::Epoch { .. }));
-    assert!(matches!(spoiled(&|map| map.shards.clear()), CommandRefusal::Map(_)));
+    assert!(matches!(spoiled(&|map| map.epoch = Epoch(2)), CommandError::UnexpectedEpoch { .. }));
+    assert!(matches!(spoiled(&|map| map.shards.clear()), CommandError::InvalidMap(_)));
     let stranger = |map: &mut ShardMap| map.shards[0].replicas.extend([(NodeId(9), ReplicaId(99))]);
-    assert_eq!(spoiled(&stranger), CommandRefusal::NoMember { node: NodeId(9) });
+    assert_eq!(spoiled(&stranger), CommandError::NotMember { node: NodeId(9) });
     let reused = |map: &mut ShardMap| map.shards[0].replicas.extend([(NodeId(1), ReplicaId(2))]);
-    assert_eq!(spoiled(&reused), CommandRefusal::ReplicaReused { replica: ReplicaId(2) });
+    assert_eq!(spoiled(&reused), CommandError::ReplicaReused { replica: ReplicaId(2) });
 }
 
 #[test]
 fn shards_are_placed_once() {
-    let mut cluster = placed();
+    let mut cluster = default_placed_cluster();
     let map = ShardMap { epoch: Epoch(2), ..cluster.shards().clone() };
-    let why = CommandRefusal::AlreadyPlaced { epoch: Epoch(1) };
-    assert_eq!(refused(&mut cluster, &Command::PlaceShards { map }), why);
+    let why = CommandError::AlreadyPlaced { epoch: Epoch(1) };
+    assert_eq!(expect_rejected(&mut cluster, &ClusterCommand::PlaceShards { map }), why);
 }
 
 #[test]
 fn an_unsupported_encoding_version_is_reported() {
-    let error = Cluster::default().apply(Index(1), &[0x92, NEWEST + 1, 0xc0]).unwrap_err();
+    let error = ClusterState::default().apply(Index(1), &[0x92, NEWEST + 1, 0xc0]).unwrap_err();
     assert!(matches!(error, ClusterError::Version { version: 7, .. }));
     assert!(error.to_string().contains("upgrade this node"), "{error}");
-    assert_eq!(error.class(), Class::Fatal);
-    let error = Cluster::decode(&[0x92, 1, 0xc0]).unwrap_err();
+    assert_eq!(error.class(), ErrorClass::Fatal);
+    let error = ClusterState::decode(&[0x92, 1, 0xc0]).unwrap_err();
     assert!(error.to_string().contains("never released"), "{error}");
 }
 
 #[test]
 fn a_snapshot_round_trips() {
-    for cluster in [Cluster::default(), placed()] {
-        assert_eq!(Cluster::decode(&cluster.encode()).unwrap(), cluster);
+    for cluster in [ClusterState::default(), default_placed_cluster()] {
+        assert_eq!(ClusterState::decode(&cluster.encode()).unwrap(), cluster);
     }
 }
 
@@ -137,30 +137,30 @@ proptest! {
     #[test]
     fn commands_round_trip(count in 1..6u64, shards in 1..20u32, number: u64, text in "\\PC{0,20}") {
         let nodes = members(count).into_keys().collect();
-        let map = plan_initial(&nodes, shards, 3, &mut ReplicaIds::after(ReplicaId(count)));
-        let (node, id, store) = (NodeId(number), MoveId(number), StoreId(u128::from(number) << 64 | 1));
-        let begin = |shard, add, remove, why| Command::BeginMove { shard, add, remove, why, expects: Epoch(number) };
+        let map = plan_initial(&nodes, shards, 3, &mut ReplicaIdAllocator::after(ReplicaId(count)));
+        let (node, id, data_dir_id) = (NodeId(number), MoveId(number), DataDirId(u128::from(number) << 64 | 1));
+        let begin = |shard, add, remove, why| ClusterCommand::BeginMove { shard, add, remove, why, expects: Epoch(number) };
         for command in [
             form(count),
-            Command::PlaceShards { map },
+            ClusterCommand::PlaceShards { map },
             begin(ShardId(shards), Some(node), None, MoveReason::Replication),
             begin(ShardId::METADATA, None, Some(node), MoveReason::Drain),
             begin(ShardId(0), Some(node), Some(node), MoveReason::Rehome),
             begin(ShardId(0), Some(node), Some(node), MoveReason::Requested),
             begin(ShardId(0), None, None, MoveReason::GivenUp),
             begin(ShardId(0), None, None, MoveReason::Rebalance),
-            Command::EndMove { id },
-            Command::CancelMove { id },
-            Command::ConfirmMove { id },
-            Command::WidenMove { id, remove: node },
-            Command::AddNode { node, store, address: text.clone(), zone: text },
-            Command::DrainNode { node },
-            Command::UndrainNode { node },
-            Command::RemoveNode { node },
-            Command::ReplaceStore { node, store },
-            Command::SetReplication { copies: shards },
+            ClusterCommand::EndMove { id },
+            ClusterCommand::CancelMove { id },
+            ClusterCommand::ConfirmMove { id },
+            ClusterCommand::WidenMove { id, remove: node },
+            ClusterCommand::AddNode { node, store: data_dir_id, address: text.clone(), zone: text },
+            ClusterCommand::DrainNode { node },
+            ClusterCommand::UndrainNode { node },
+            ClusterCommand::RemoveNode { node },
+            ClusterCommand::ReplaceStore { node, store: data_dir_id },
+            ClusterCommand::SetReplication { copies: shards },
         ] {
-            prop_assert_eq!(Command::decode(&command.encode()).unwrap(), command);
+            prop_assert_eq!(ClusterCommand::decode(&command.encode()).unwrap(), command);
         }
     }
 
@@ -169,20 +169,20 @@ proptest! {
         if framed {
             bytes.splice(0..0, [0x92, NEWEST]);
         }
-        let _ = Command::decode(&bytes);
-        let _ = Cluster::decode(&bytes);
+        let _ = ClusterCommand::decode(&bytes);
+        let _ = ClusterState::decode(&bytes);
     }
 
     #[test]
     fn a_corrupt_snapshot_never_causes_a_panic(at: prop::sample::Index, bit in 0..8u8) {
-        let mut bytes = membership::busy().encode();
+        let mut bytes = membership::complex_cluster().encode();
         let at = at.index(bytes.len());
         bytes[at] ^= 1 << bit;
-        if let Ok(mut cluster) = Cluster::decode(&bytes) {
-            for command in membership::everything(&cluster) {
+        if let Ok(mut cluster) = ClusterState::decode(&bytes) {
+            for command in membership::all_commands(&cluster) {
                 let index = Index(cluster.applied().0.saturating_add(1));
                 let _ = cluster.apply(index, &command.encode());
-                membership::look_at(&cluster);
+                membership::read_derived_state(&cluster);
             }
         }
     }

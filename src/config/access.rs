@@ -7,21 +7,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::{ConfigError, Selector, within};
-use crate::access::{AccessError, Grant, Identity, Role, check_tenant};
+use super::{ConfigError, Selector, check_range};
+use crate::access::{AccessError, Grant, Principal, Role, check_tenant};
 use crate::limits;
 
 /// The tolerated clock skew, in seconds.
-const LEEWAY: i64 = 60;
+const CLOCK_SKEW_SECONDS: i64 = 60;
 /// The claims that can name the principal, in order of preference.
-const NAMES: [&str; 4] = ["email", "preferred_username", "name", "sub"];
+const NAME_CLAIMS: [&str; 4] = ["email", "preferred_username", "name", "sub"];
 /// The claims whose value is a space-separated list (RFC 8693, section 4.2; `scp` is Microsoft's name for `scope`).
 const SPACE_SEPARATED: [&str; 2] = ["scope", "scp"];
 
 /// A JWT signature algorithm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "defined in RFC 7518 and RFC 8037")]
-pub enum Signature {
+pub enum JwtAlgorithm {
     RS256,
     RS384,
     RS512,
@@ -33,8 +33,8 @@ pub enum Signature {
     EdDSA,
 }
 
-fn usual_signatures() -> BTreeSet<Signature> {
-    [Signature::RS256, Signature::ES256].into()
+fn usual_signatures() -> BTreeSet<JwtAlgorithm> {
+    [JwtAlgorithm::RS256, JwtAlgorithm::ES256].into()
 }
 
 fn usual_scopes() -> Vec<String> {
@@ -44,14 +44,14 @@ fn usual_scopes() -> Vec<String> {
 /// A trusted issuer of JWTs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Issuer {
+pub struct JwtIssuer {
     /// The issuer URL, as it appears in `iss`.
     pub issuer: String,
     /// The required `aud` claim.
     pub audience: String,
     /// The accepted signature algorithms.
     #[serde(default = "usual_signatures")]
-    pub algorithms: BTreeSet<Signature>,
+    pub algorithms: BTreeSet<JwtAlgorithm>,
     /// The path of a JWKS file. If unset, the keys are discovered from the issuer URL.
     pub keys: Option<String>,
     /// Whether users sign in to the web UI through this issuer. If so, `audience` is the client id.
@@ -118,9 +118,9 @@ fn grant(roles: &BTreeSet<Role>, tenants: BTreeSet<String>, select: Option<&Sele
 
 impl CertificateGrant {
     /// Returns the principal for a client that presents the certificate.
-    pub fn identity(&self) -> Identity {
+    pub fn principal(&self) -> Principal {
         let grant = grant(&self.roles, self.tenants.clone(), self.select.as_ref());
-        Identity { name: self.name.as_str().into(), grant, expires: None }
+        Principal { name: self.name.as_str().into(), grant, expires: None }
     }
 }
 
@@ -131,7 +131,7 @@ fn claim<'c>(claims: &'c Map<String, Value>, path: &str) -> Option<&'c Value> {
 }
 
 /// Returns a claim's value, or the items of its list, as strings.
-fn texts(claims: &Map<String, Value>, path: &str) -> Vec<String> {
+fn claim_values(claims: &Map<String, Value>, path: &str) -> Vec<String> {
     match claim(claims, path) {
         Some(Value::String(text)) if SPACE_SEPARATED.contains(&path) => {
             [text.as_str()].into_iter().chain(text.split(' ')).map(str::to_owned).collect()
@@ -145,11 +145,11 @@ fn texts(claims: &Map<String, Value>, path: &str) -> Vec<String> {
 }
 
 fn has_value(claims: &Map<String, Value>, path: &str, value: &str) -> bool {
-    texts(claims, path).iter().any(|text| text == value)
+    claim_values(claims, path).iter().any(|text| text == value)
 }
 
 impl ClaimGrant {
-    fn fits(&self, claims: &Map<String, Value>) -> bool {
+    fn matches(&self, claims: &Map<String, Value>) -> bool {
         let has_required = self.require.iter().all(|(path, value)| match value {
             ClaimValue::Text(text) => has_value(claims, path, text),
             ClaimValue::Flag(flag) => has_value(claims, path, &flag.to_string()),
@@ -163,44 +163,44 @@ impl ClaimGrant {
     }
 }
 
-impl Issuer {
+impl JwtIssuer {
     /// Returns the principal for a JWT whose signature, `iss` and `aud` have been verified. `now` is in seconds since the Unix epoch.
     ///
     /// # Errors
     /// Fails if the token is not valid at `now` or matches no grant.
-    pub fn identity(&self, claims: &Map<String, Value>, now: i64) -> Result<Identity, AccessError> {
-        let refused = |why: &str| AccessError::Claims { why: why.to_owned() };
+    pub fn principal(&self, claims: &Map<String, Value>, now: i64) -> Result<Principal, AccessError> {
+        let refused = |why: &str| AccessError::InvalidJwt { why: why.to_owned() };
         let time = |name: &str| claims.get(name).and_then(Value::as_f64).map(|seconds| seconds as i64);
         let expires = time("exp").ok_or_else(|| refused("it has no `exp` claim, so it would never expire"))?;
-        if expires.saturating_add(LEEWAY) <= now {
+        if expires.saturating_add(CLOCK_SKEW_SECONDS) <= now {
             return Err(refused("it has expired"));
         }
-        if time("nbf").is_some_and(|begins| begins.saturating_sub(LEEWAY) > now) {
+        if time("nbf").is_some_and(|begins| begins.saturating_sub(CLOCK_SKEW_SECONDS) > now) {
             return Err(refused("it is not valid yet"));
         }
-        let rule = self.grants.iter().find(|grant| grant.fits(claims));
+        let rule = self.grants.iter().find(|grant| grant.matches(claims));
         let rule = rule.ok_or_else(|| refused("no grant in the cluster file matches its claims"))?;
         let mut tenants = rule.tenants.clone();
         if let Some(claim) = &rule.tenants_claim {
-            tenants = texts(claims, claim).into_iter().filter(|name| check_tenant(name).is_ok()).collect();
+            tenants = claim_values(claims, claim).into_iter().filter(|name| check_tenant(name).is_ok()).collect();
             if tenants.is_empty() {
                 return Err(refused("its claims name no tenant"));
             }
         }
         // Ignore an unverified email address. A user could enter someone else's and appear under it in the audit log.
         let is_unverified = has_value(claims, "email_verified", "false");
-        let mut names = NAMES.iter().filter(|name| **name != "email" || !is_unverified);
+        let mut names = NAME_CLAIMS.iter().filter(|name| **name != "email" || !is_unverified);
         let name = names.find_map(|name| claims.get(*name)?.as_str()).unwrap_or("somebody");
         let name = name.chars().take(limits::TOKEN_NAME_BYTES_MAX).collect::<String>();
-        Ok(Identity { name: name.into(), grant: grant(&rule.roles, tenants, rule.select.as_ref()), expires: None })
+        Ok(Principal { name: name.into(), grant: grant(&rule.roles, tenants, rule.select.as_ref()), expires: None })
     }
 }
 
 /// Validates the issuers and grants.
-pub(super) fn check(file: &str, issuers: &[Issuer], certificates: &[CertificateGrant]) -> Result<(), ConfigError> {
+pub(super) fn check(file: &str, issuers: &[JwtIssuer], certificates: &[CertificateGrant]) -> Result<(), ConfigError> {
     let wrong = |why: String| ConfigError::Access { file: file.to_owned(), why };
-    within(file, "issuers", issuers.len() as u64, 0, limits::ISSUERS_MAX as u64)?;
-    for Issuer { issuer, keys, algorithms, sign_in, .. } in issuers {
+    check_range(file, "issuers", issuers.len() as u64, 0, limits::ISSUERS_MAX as u64)?;
+    for JwtIssuer { issuer, keys, algorithms, sign_in, .. } in issuers {
         if *sign_in && keys.is_some() {
             return Err(wrong(format!("`sign_in` needs the discovery document at `{issuer}`: remove `keys`")));
         }
@@ -235,7 +235,7 @@ pub(super) fn check(file: &str, issuers: &[Issuer], certificates: &[CertificateG
 mod tests {
     use super::*;
 
-    fn issuer() -> Issuer {
+    fn issuer() -> JwtIssuer {
         toml::from_str(
             r#"
             issuer = "https://login.example"
@@ -252,35 +252,35 @@ mod tests {
         .unwrap()
     }
 
-    fn judged(claims: Value) -> Result<Identity, String> {
+    fn authenticate(claims: Value) -> Result<Principal, String> {
         let Value::Object(claims) = claims else { panic!("the claims must be a JSON object") };
-        issuer().identity(&claims, 1_000).map_err(|error| error.to_string())
+        issuer().principal(&claims, 1_000).map_err(|error| error.to_string())
     }
 
     #[test]
     fn claims_become_roles_tenants_and_a_selector() {
-        let ops = judged(serde_json::json!({"exp": 2_000, "groups": ["x", "ops"], "email": "a@b.example"})).unwrap();
+        let ops = authenticate(serde_json::json!({"exp": 2_000, "groups": ["x", "ops"], "email": "a@b.example"})).unwrap();
         assert_eq!((&*ops.name, ops.grant.roles.len(), ops.grant.tenants.len()), ("a@b.example", 2, 0));
         let reader = serde_json::json!({"exp": 2_000, "scope": "openid logs", "org": ["acme", "a|b"], "sub": "7"});
-        let reader = judged(reader).unwrap();
-        assert!(reader.grant.tenants == ["acme".to_owned()].into() && reader.is_narrowed(), "{reader:?}");
+        let reader = authenticate(reader).unwrap();
+        assert!(reader.grant.tenants == ["acme".to_owned()].into() && reader.has_stream_selector(), "{reader:?}");
     }
 
     #[test]
     fn a_claim_is_found_by_its_path_and_names_may_contain_dots() {
-        let shipper = judged(serde_json::json!({"exp": 2_000, "realm_access": {"roles": ["x", "shipper"]}})).unwrap();
+        let shipper = authenticate(serde_json::json!({"exp": 2_000, "realm_access": {"roles": ["x", "shipper"]}})).unwrap();
         assert_eq!(shipper.grant.roles, [Role::Write].into());
         let access = serde_json::json!({"logs.example": {"roles": []}});
         let reader = serde_json::json!({"exp": 2_000, "resource_access": access, "https://example.com/org": "acme"});
-        assert_eq!(judged(reader).unwrap().grant.tenants, ["acme".to_owned()].into());
+        assert_eq!(authenticate(reader).unwrap().grant.tenants, ["acme".to_owned()].into());
     }
 
     #[test]
     fn a_grant_matches_only_if_every_required_claim_matches() {
         let of = |verified: Value| {
-            judged(serde_json::json!({"exp": 2_000, "email": "root@b.example", "email_verified": verified}))
+            authenticate(serde_json::json!({"exp": 2_000, "email": "root@b.example", "email_verified": verified}))
         };
-        assert!(of(true.into()).unwrap().has(Role::Admin) && of("true".into()).is_ok());
+        assert!(of(true.into()).unwrap().has_role(Role::Admin) && of("true".into()).is_ok());
         assert!(of(false.into()).is_err() && of(Value::Null).is_err());
     }
 
@@ -288,7 +288,7 @@ mod tests {
     fn an_unverified_email_is_not_used_as_the_principal_name() {
         let claims =
             serde_json::json!({"exp": 2_000, "groups": "ops", "email": "a@b", "email_verified": false, "sub": "7"});
-        assert_eq!(&*judged(claims).unwrap().name, "7");
+        assert_eq!(&*authenticate(claims).unwrap().name, "7");
     }
 
     #[test]
@@ -309,7 +309,7 @@ mod tests {
             (serde_json::json!({"exp": 2_000, "scope": "logs", "org": "not acme"}), "no tenant"),
             (serde_json::json!({"exp": 2_000, "scope": "logs", "org": "a/b"}), "no tenant"),
         ] {
-            let refused = judged(claims).unwrap_err();
+            let refused = authenticate(claims).unwrap_err();
             assert!(refused.contains(why), "{refused}");
         }
     }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ConfigError, within};
+use super::{ConfigError, check_range};
 use crate::access::{AUDIT_TENANT, check_tenant};
 use crate::limits;
 use crate::time::Zone;
@@ -51,7 +51,7 @@ impl ListenerProtocol {
 /// The configuration of an additional listener.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Listener {
+pub struct ListenerConfig {
     pub protocol: ListenerProtocol,
     pub address: SocketAddr,
     /// The tenant that records are written to.
@@ -75,17 +75,17 @@ pub struct Listener {
 
 /// The security settings of the node's main HTTP port.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Secured {
+pub(super) struct NodeSecurity {
     /// Whether the port may be reachable from other hosts.
-    pub(super) open: bool,
+    pub(super) allows_remote: bool,
     /// Whether clients must authenticate.
-    pub(super) asks: bool,
+    pub(super) authentication: bool,
     /// Whether clients must use TLS.
     pub(super) tls: bool,
 }
 
-impl Listener {
-    fn flaw(&self, node: Secured) -> Option<&'static str> {
+impl ListenerConfig {
+    fn validation_error(&self, node: NodeSecurity) -> Option<&'static str> {
         let is_http = self.protocol == ListenerProtocol::Http;
         let rules = [
             (
@@ -114,11 +114,11 @@ impl Listener {
             ),
             (self.labels.len() > limits::LABELS_MAX, "`labels` lists more labels than a stream may have"),
             (
-                self.protocol.is_udp() && (node.asks || node.tls) && !self.insecure,
+                self.protocol.is_udp() && (node.authentication || node.tls) && !self.insecure,
                 "UDP has no TLS or authentication. Use TCP, or set `insecure = true` in this table",
             ),
             (
-                !self.address.ip().is_loopback() && !node.open && !self.insecure,
+                !self.address.ip().is_loopback() && !node.allows_remote && !self.insecure,
                 "it is reachable from other hosts. Secure the node with `millpond certs create`, bind 127.0.0.1, or set `insecure = \
                  true`",
             ),
@@ -128,10 +128,10 @@ impl Listener {
 }
 
 /// Validates the listeners, and rejects any that would bypass the node's security without opting in.
-pub(super) fn check(file: &str, listeners: &[Listener], node: Secured) -> Result<(), ConfigError> {
-    within(file, "listeners", listeners.len() as u64, 0, limits::LISTENERS_MAX as u64)?;
-    let flawed = listeners.iter().find_map(|listener| Some((listener, listener.flaw(node)?)));
-    flawed.map_or(Ok(()), |(Listener { protocol, address, .. }, why)| {
+pub(super) fn check(file: &str, listeners: &[ListenerConfig], node: NodeSecurity) -> Result<(), ConfigError> {
+    check_range(file, "listeners", listeners.len() as u64, 0, limits::LISTENERS_MAX as u64)?;
+    let flawed = listeners.iter().find_map(|listener| Some((listener, listener.validation_error(node)?)));
+    flawed.map_or(Ok(()), |(ListenerConfig { protocol, address, .. }, why)| {
         let why = format!("the listener for {} on {address}: {why}", protocol.name());
         Err(ConfigError::Access { file: file.to_owned(), why })
     })
@@ -141,14 +141,14 @@ pub(super) fn check(file: &str, listeners: &[Listener], node: Secured) -> Result
 mod tests {
     use super::super::NodeFile;
 
-    fn refusal(node: &str, listener: &str) -> String {
+    fn error_message(node: &str, listener: &str) -> String {
         let file = NodeFile::parse(&format!("{node}\nlisteners = [{{ {listener} }}]"), "node.toml").unwrap();
         file.resolve("node.toml", None).err().map(|error| error.to_string()).unwrap_or_default()
     }
 
     #[test]
     fn a_listener_accepts_a_time_zone_name_or_offset() {
-        let of = |zone| refusal("", &format!("protocol = 'syslog', address = '127.0.0.1:514', timezone = '{zone}'"));
+        let of = |zone| error_message("", &format!("protocol = 'syslog', address = '127.0.0.1:514', timezone = '{zone}'"));
         assert_eq!(["Asia/Shanghai", "UTC", "-03:00"].map(of), ["", "", ""]);
         assert!(of("Mars/Olympus").contains("`timezone` must be"));
     }
@@ -158,11 +158,11 @@ mod tests {
         let secured = "authentication = true\ntls = { certificate = 'a', key = 'b', authority = 'c' }";
         let (tcp, udp) =
             ("protocol = 'syslog', address = '0.0.0.0:514'", "protocol = 'gelf-udp', address = '0.0.0.0:9'");
-        assert!(refusal("", tcp).contains("reachable from other hosts"));
-        assert!(refusal(secured, udp).contains("UDP has no TLS"));
+        assert!(error_message("", tcp).contains("reachable from other hosts"));
+        assert!(error_message(secured, udp).contains("UDP has no TLS"));
         assert!(
-            refusal("", "protocol = 'http', address = '0.0.0.0:4317', insecure = true").contains("does not accept")
+            error_message("", "protocol = 'http', address = '0.0.0.0:4317', insecure = true").contains("does not accept")
         );
-        assert_eq!(refusal(secured, tcp) + &refusal(secured, &format!("{udp}, insecure = true")), "");
+        assert_eq!(error_message(secured, tcp) + &error_message(secured, &format!("{udp}, insecure = true")), "");
     }
 }

@@ -90,7 +90,7 @@ pub struct Origin {
 }
 
 /// Returns the default port of a scheme.
-fn usual_port(scheme: &str) -> Option<u16> {
+fn default_port(scheme: &str) -> Option<u16> {
     match scheme {
         "http" => Some(80),
         "https" => Some(443),
@@ -107,17 +107,17 @@ impl Origin {
             return None;
         }
         let (scheme, Authority { host, port }) = (scheme.to_ascii_lowercase(), Authority::parse(authority)?);
-        let port = port.or(usual_port(&scheme));
+        let port = port.or(default_port(&scheme));
         Some(Self { scheme, host, port })
     }
 
-    /// Returns whether this origin is the server addressed as `asked`.
+    /// Returns whether this origin is the server addressed as `authority`.
     ///
     /// Either HTTP scheme matches, because a TLS-terminating proxy may be in front of the node. A missing port means the default port of
     /// the origin's scheme.
-    pub fn is_of(&self, asked: &Authority) -> bool {
-        let usual = usual_port(&self.scheme);
-        usual.is_some() && self.host == asked.host && self.port == asked.port.or(usual)
+    pub fn is_same_origin(&self, authority: &Authority) -> bool {
+        let usual = default_port(&self.scheme);
+        usual.is_some() && self.host == authority.host && self.port == authority.port.or(usual)
     }
 }
 
@@ -125,7 +125,7 @@ impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}://{}", self.scheme, self.host)?;
         match self.port {
-            Some(port) if self.port != usual_port(&self.scheme) => write!(f, ":{port}"),
+            Some(port) if self.port != default_port(&self.scheme) => write!(f, ":{port}"),
             _ => Ok(()),
         }
     }
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     fn is_own(origin: &str, host: &str) -> bool {
-        Origin::parse(origin).is_some_and(|origin| origin.is_of(&Authority::parse(host).unwrap()))
+        Origin::parse(origin).is_some_and(|origin| origin.is_same_origin(&Authority::parse(host).unwrap()))
     }
 
     #[test]

@@ -8,21 +8,21 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::{ByteSize, ConfigError, Span, millis, within};
+use super::{ByteSize, ConfigError, ConfigDuration, millis, check_range};
 use crate::limits;
 use crate::matcher::Matcher;
 use crate::query::parser::parse_selector;
-use crate::query::pattern::StreamPattern;
-use crate::retention::{Policy, Rule};
+use crate::query::filters::StreamPattern;
+use crate::retention::{RetentionPolicy, RetentionRule};
 
 /// The raw `[retention]` table.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RetentionFile {
-    age: Option<Span>,
+    age: Option<ConfigDuration>,
     bytes: Option<ByteSize>,
     #[serde(default)]
-    rules: Vec<RetentionRule>,
+    rules: Vec<RetentionRuleConfig>,
 }
 
 /// The resolved retention settings.
@@ -30,22 +30,22 @@ pub struct RetentionFile {
 pub struct RetentionSettings {
     /// A sealed segment is deleted once its newest record is older than this, and older records are rejected on ingest. `None` means no
     /// limit.
-    pub age: Option<Span>,
+    pub age: Option<ConfigDuration>,
     /// The limit on the sealed bytes of all shards, before replication: with replication factor 3, the cluster stores three times as much.
     /// Each shard gets an equal share, above which its oldest segments are deleted, except for the newest. `None` means no limit.
     pub bytes: Option<ByteSize>,
     /// Shorter visibility periods for some streams. If several rules match, the shortest applies.
-    pub rules: Vec<RetentionRule>,
+    pub rules: Vec<RetentionRuleConfig>,
 }
 
 /// Limits how long the records of matching streams are visible.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct RetentionRule {
+pub struct RetentionRuleConfig {
     /// A LogQL stream selector.
     pub selector: Selector,
     /// The maximum age of the records that queries and tails return.
-    pub age: Span,
+    pub age: ConfigDuration,
     /// The tenant that the rule applies to. If unset, it applies to all.
     pub tenant: Option<String>,
 }
@@ -98,25 +98,25 @@ impl RetentionFile {
             .map(|age| ("retention.age (ms)", age))
             .chain(rules.iter().map(|rule| ("retention.rules.age (ms)", &rule.age)))
         {
-            within(file, key, millis(age.0), millis(least), millis(most))?;
+            check_range(file, key, millis(age.0), millis(least), millis(most))?;
         }
         if let Some(bytes) = bytes {
-            within(file, "retention.bytes", bytes.0, limits::RETENTION_BYTES_MIN, u64::MAX)?;
+            check_range(file, "retention.bytes", bytes.0, limits::RETENTION_BYTES_MIN, u64::MAX)?;
         }
-        within(file, "retention.rules", rules.len() as u64, 0, limits::RETENTION_RULES_MAX as u64)?;
+        check_range(file, "retention.rules", rules.len() as u64, 0, limits::RETENTION_RULES_MAX as u64)?;
         Ok(RetentionSettings { age, bytes, rules })
     }
 }
 
 impl RetentionSettings {
     /// Returns the retention policy for a cluster with this many shards.
-    pub fn policy(&self, shards: u32) -> Policy {
-        let rule = |RetentionRule { selector, age, tenant }: &RetentionRule| Rule {
+    pub fn policy(&self, shards: u32) -> RetentionPolicy {
+        let rule = |RetentionRuleConfig { selector, age, tenant }: &RetentionRuleConfig| RetentionRule {
             tenant: tenant.clone(),
             matchers: selector.matchers.clone(),
             age: age.0,
         };
-        Policy {
+        RetentionPolicy {
             age: self.age.map(|age| age.0),
             shard_bytes: self.bytes.map(|bytes| bytes.0 / u64::from(shards.max(1))),
             rules: self.rules.iter().map(rule).collect(),
@@ -133,7 +133,7 @@ impl fmt::Display for RetentionSettings {
         if let Some(bytes) = self.bytes {
             writeln!(f, "bytes {bytes}")?;
         }
-        for RetentionRule { selector, age, tenant } in &self.rules {
+        for RetentionRuleConfig { selector, age, tenant } in &self.rules {
             writeln!(f, "rule {} {age} {}", selector.text, tenant.as_deref().unwrap_or(""))?;
         }
         Ok(())

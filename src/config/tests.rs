@@ -3,10 +3,10 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::retention::Policy;
+use crate::retention::RetentionPolicy;
 use crate::units::parse_size;
 
-mod page;
+mod docs;
 
 const CLUSTER: &str = r#"
 name = "three"
@@ -23,7 +23,7 @@ fn resolve(node: &str, cluster: &str) -> Result<Config, ConfigError> {
     NodeFile::parse(node, "node.toml")?.resolve("node.toml", Some((cluster, "cluster.toml")))
 }
 
-fn refused(node: &str, cluster: &str) -> String {
+fn error_message(node: &str, cluster: &str) -> String {
     resolve(node, cluster).unwrap_err().to_string()
 }
 
@@ -43,9 +43,9 @@ fn a_node_takes_its_addresses_from_the_cluster() {
     assert_eq!(config.node.name.as_str(), "node-2");
     assert_eq!(config.node.peer, Some(SocketAddr::from(([127, 0, 0, 1], 4102))));
     assert_eq!(config.cluster.replication, 3);
-    assert_eq!((config.cluster.rehome_after, config.cluster.rebalance), (Span(limits::REHOME_AFTER), true));
+    assert_eq!((config.cluster.rehome_after, config.cluster.rebalance), (ConfigDuration(limits::REHOME_AFTER), true));
     assert_eq!(config.node.limits.wal_bytes_max, ByteSize(2 << 30));
-    assert_eq!(config.node.limits.head_age_max, Span(Duration::from_secs(900)));
+    assert_eq!(config.node.limits.head_age_max, ConfigDuration(Duration::from_secs(900)));
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn the_fingerprint_is_stable_and_identifies_each_differing_setting() {
     let first = of("id = 1", CLUSTER);
     assert_eq!(first, 15_884_949_491_739_511_267, "changing this value prevents old and new nodes from connecting");
     assert_eq!(first, of("id = 3\ndata = \"elsewhere\"", CLUSTER), "node settings must not affect the fingerprint");
-    let prints = |cluster: &str| resolve("id = 1", cluster).unwrap().cluster.key_prints();
+    let prints = |cluster: &str| resolve("id = 1", cluster).unwrap().cluster.setting_hashes();
     let as_it_is = prints(CLUSTER);
     for (from, to, key, lasting) in [
         ("\"three\"", "\"other\"", "name", true),
@@ -93,7 +93,7 @@ rules = [
 
 #[test]
 fn retention_has_an_age_limit_a_size_limit_and_rules() {
-    assert_eq!(Config::single().cluster.retention.policy(16), Policy::default());
+    assert_eq!(Config::single().cluster.retention.policy(16), RetentionPolicy::default());
     let config = resolve("id = 1", &format!("{CLUSTER}{RETENTION}")).unwrap();
     let policy = config.cluster.retention.policy(config.cluster.shards);
     assert_eq!((policy.age, policy.shard_bytes), (Some(Duration::from_secs(30 * 86_400)), Some(32 << 30)));
@@ -111,7 +111,7 @@ fn retention_has_an_age_limit_a_size_limit_and_rules() {
         ("\"1d\"", "\"0s\"", "`retention.rules.age (ms)` is 0"),
         ("tenant =", "tenants =", "unknown field `tenants`"),
     ] {
-        let message = refused("id = 1", &format!("{CLUSTER}{}", RETENTION.replace(from, to)));
+        let message = error_message("id = 1", &format!("{CLUSTER}{}", RETENTION.replace(from, to)));
         assert!(message.contains(expected), "{message}");
     }
 }
@@ -119,12 +119,12 @@ fn retention_has_an_age_limit_a_size_limit_and_rules() {
 #[test]
 fn an_error_names_file_line_and_column() {
     assert_eq!(
-        refused("id = 1\nfault_injektion = true", CLUSTER).lines().next().unwrap().split(", expected").next(),
+        error_message("id = 1\nfault_injektion = true", CLUSTER).lines().next().unwrap().split(", expected").next(),
         Some("node.toml:2:1: unknown field `fault_injektion`")
     );
-    assert!(refused("id = 1\nmemory_bytes = \"lots\"", CLUSTER).starts_with("node.toml:2:16: invalid value"));
-    assert!(refused("id = 1", &CLUSTER.replace("127.0.0.1:4102", "nowhere")).starts_with("cluster.toml:5:"));
-    assert!(refused("id = [", CLUSTER).starts_with("node.toml:1:"));
+    assert!(error_message("id = 1\nmemory_bytes = \"lots\"", CLUSTER).starts_with("node.toml:2:16: invalid value"));
+    assert!(error_message("id = 1", &CLUSTER.replace("127.0.0.1:4102", "nowhere")).starts_with("cluster.toml:5:"));
+    assert!(error_message("id = [", CLUSTER).starts_with("node.toml:1:"));
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn settings_that_contradict_each_other_are_refused() {
         ("id = 1\n[limits]\ndisk_refuse_percent = 80\ndisk_warn_percent = 81", "", "", "from 1 to 80"),
     ] {
         let cluster = if from.is_empty() { CLUSTER.to_owned() } else { CLUSTER.replacen(from, to, 1) };
-        let message = refused(node, &cluster);
+        let message = error_message(node, &cluster);
         assert!(message.contains(expected), "{message}");
     }
 }
@@ -174,20 +174,20 @@ fn the_backup_url_and_schedule_are_validated() {
     let with = |backup: &str| CLUSTER.replace("# backup", &format!("[backup]\n{backup}"));
     let schedule = |backup: &str| resolve("id = 1", &with(backup)).unwrap().cluster.backup.unwrap();
     let chosen = schedule("url = \"s3://bucket/a/b/\"\nevery = \"1h\"\nkeep = 3");
-    assert_eq!((chosen.every, chosen.keep), (Span(Duration::from_secs(3_600)), 3));
-    assert_eq!(chosen.url.place(), StorePlace::Bucket { name: "bucket", prefix: "a/b" });
+    assert_eq!((chosen.every, chosen.keep), (ConfigDuration(Duration::from_secs(3_600)), 3));
+    assert_eq!(chosen.url.location(), StoreLocation::Bucket { name: "bucket", prefix: "a/b" });
     let defaults = schedule("url = \"file:///var/backups/mill pond\"");
-    assert_eq!((defaults.every, defaults.keep), (Span(limits::BACKUP_EVERY), limits::BACKUP_KEEP));
-    assert_eq!(defaults.url.place(), StorePlace::Folder("/var/backups/mill pond"));
-    assert_eq!(schedule("url = \"s3://b\"").url.place(), StorePlace::Bucket { name: "b", prefix: "" });
+    assert_eq!((defaults.every, defaults.keep), (ConfigDuration(limits::BACKUP_EVERY), limits::BACKUP_KEEP));
+    assert_eq!(defaults.url.location(), StoreLocation::Directory("/var/backups/mill pond"));
+    assert_eq!(schedule("url = \"s3://b\"").url.location(), StoreLocation::Bucket { name: "b", prefix: "" });
     for url in
         ["", "bucket", "file://relative", "file:///a/../b", "s3://", "s3:///x", "s3://b/../c", "s3://a b", "gs://b"]
     {
-        let message = refused("id = 1", &with(&format!("url = \"{url}\"")));
+        let message = error_message("id = 1", &with(&format!("url = \"{url}\"")));
         assert!(message.contains("is not a valid backup URL"), "{url}: {message}");
     }
     for (rest, expected) in [("every = \"1s\"", "`backup.every (ms)` is 1000"), ("keep = 0", "`backup.keep` is 0")] {
-        let message = refused("id = 1", &with(&format!("url = \"s3://b\"\n{rest}")));
+        let message = error_message("id = 1", &with(&format!("url = \"s3://b\"\n{rest}")));
         assert!(message.contains(expected), "{message}");
     }
 }
@@ -195,7 +195,7 @@ fn the_backup_url_and_schedule_are_validated() {
 #[test]
 fn a_non_loopback_address_requires_the_insecure_setting() {
     let open = "id = 1\nhttp = \"0.0.0.0:3100\"\n";
-    let message = refused(open, CLUSTER);
+    let message = error_message(open, CLUSTER);
     assert!(message.contains("0.0.0.0:3100") && message.contains("--insecure"), "{message}");
     assert!(resolve(&format!("{open}insecure = true"), CLUSTER).is_ok());
 }
@@ -216,7 +216,7 @@ fn hosts_include_every_host_in_the_configuration() {
         ("allowed_origins = [\"null\"]", "`null` is not a valid origin"),
         ("allowed_origins = [\"https://a/b\"]", "`https://a/b` is not a valid origin"),
     ] {
-        let message = refused(&format!("id = 1\n{node}"), CLUSTER);
+        let message = error_message(&format!("id = 1\n{node}"), CLUSTER);
         assert!(message.contains(expected), "{message}");
     }
 }
@@ -228,7 +228,7 @@ fn zones_and_rebalancing_are_configurable() {
     let config = resolve("id = 2", &cluster).unwrap();
     let zones: Vec<_> = config.cluster.nodes.iter().map(|node| node.zone.as_ref().map(Name::as_str)).collect();
     assert_eq!(zones, [None, Some("b"), None]);
-    assert_eq!((config.cluster.rehome_after, config.cluster.rebalance), (Span(Duration::from_secs(5)), false));
+    assert_eq!((config.cluster.rehome_after, config.cluster.rebalance), (ConfigDuration(Duration::from_secs(5)), false));
     let shown = config.to_toml();
     assert!(shown.contains("zone = \"b\"") && shown.contains("rehome_after = \"5s\""), "{shown}");
 }
@@ -256,9 +256,9 @@ fn sizes_and_durations_are_parsed_with_their_unit() {
 #[test]
 fn settings_are_printed_in_the_syntax_that_older_releases_accept() {
     for (written, printed) in [("1h30m", "90m"), ("1w", "7d"), ("1.5s", "1500ms"), ("1s999us", "1s")] {
-        let span: Span = toml::Value::from(written).try_into().unwrap();
+        let span: ConfigDuration = toml::Value::from(written).try_into().unwrap();
         assert_eq!(span.to_string(), printed);
-        assert_eq!(toml::Value::from(printed).try_into::<Span>().unwrap(), span);
+        assert_eq!(toml::Value::from(printed).try_into::<ConfigDuration>().unwrap(), span);
     }
     let size: ByteSize = toml::Value::from("2MB").try_into().unwrap();
     assert_eq!(size.to_string(), "2000000 B");

@@ -51,7 +51,7 @@ pub struct TlsSettings {
 
 impl TlsSettings {
     /// Returns the paths of the certificate and key used for client connections.
-    pub fn shown_to_clients(&self) -> (&str, &str) {
+    pub fn client_facing_certificate(&self) -> (&str, &str) {
         match (&self.clients_certificate, &self.clients_key) {
             (Some(certificate), Some(key)) => (certificate, key),
             (_, _) => (&self.certificate, &self.key),
@@ -60,16 +60,16 @@ impl TlsSettings {
 }
 
 impl TlsFile {
-    /// Maps every file path through `place`. Paths in a node file are relative to that file.
+    /// Maps every file path through `map_path`. Paths in a node file are relative to that file.
     #[must_use]
-    pub fn with_paths(self, place: impl Fn(String) -> String) -> Self {
+    pub fn with_paths(self, map_path: impl Fn(String) -> String) -> Self {
         let Self { certificate, key, authority, nodes, clients, clients_certificate, clients_key } = self;
         Self {
-            certificate: place(certificate),
-            key: place(key),
-            authority: place(authority),
-            clients_certificate: clients_certificate.map(&place),
-            clients_key: clients_key.map(&place),
+            certificate: map_path(certificate),
+            key: map_path(key),
+            authority: map_path(authority),
+            clients_certificate: clients_certificate.map(&map_path),
+            clients_key: clients_key.map(&map_path),
             nodes,
             clients,
         }
@@ -78,7 +78,7 @@ impl TlsFile {
     pub(super) fn resolve(self, file: &str) -> Result<TlsSettings, ConfigError> {
         let Self { certificate, key, authority, nodes, clients, clients_certificate, clients_key } = self;
         if clients_certificate.is_some() != clients_key.is_some() {
-            return Err(ConfigError::HalfCertificate { file: file.to_owned() });
+            return Err(ConfigError::IncompleteClientsCertificate { file: file.to_owned() });
         }
         let (nodes, clients) = (nodes.unwrap_or_default(), clients.unwrap_or_default());
         Ok(TlsSettings { certificate, key, authority, nodes, clients, clients_certificate, clients_key })

@@ -32,9 +32,9 @@ impl fmt::Display for ByteSize {
 ///
 /// It is displayed as one integer with a unit from `ms` to `d`, the only syntax that older releases accept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Span(pub Duration);
+pub struct ConfigDuration(pub Duration);
 
-impl fmt::Display for Span {
+impl fmt::Display for ConfigDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let millis = self.0.as_millis();
         for (unit, length) in [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000)] {
@@ -74,25 +74,25 @@ impl<'de> Deserialize<'de> for ByteSize {
     }
 }
 
-struct SpanVisitor;
+struct ConfigDurationVisitor;
 
-impl Visitor<'_> for SpanVisitor {
-    type Value = Span;
+impl Visitor<'_> for ConfigDurationVisitor {
+    type Value = ConfigDuration;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(DURATION_SYNTAX)
     }
 
-    fn visit_str<E: de::Error>(self, value: &str) -> Result<Span, E> {
+    fn visit_str<E: de::Error>(self, value: &str) -> Result<ConfigDuration, E> {
         let millis = parse_duration(value).and_then(|duration| u64::try_from(duration.as_millis()).ok());
         let millis = millis.ok_or_else(|| E::invalid_value(de::Unexpected::Str(value), &self))?;
-        Ok(Span(Duration::from_millis(millis)))
+        Ok(ConfigDuration(Duration::from_millis(millis)))
     }
 }
 
-impl<'de> Deserialize<'de> for Span {
+impl<'de> Deserialize<'de> for ConfigDuration {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_str(SpanVisitor)
+        from.deserialize_str(ConfigDurationVisitor)
     }
 }
 
@@ -169,9 +169,9 @@ pub struct StoreUrl(String);
 
 /// A parsed backup location.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StorePlace<'a> {
+pub enum StoreLocation<'a> {
     /// The absolute path of a directory.
-    Folder(&'a str),
+    Directory(&'a str),
     /// An S3-compatible bucket.
     Bucket {
         name: &'a str,
@@ -185,13 +185,13 @@ impl StoreUrl {
         &self.0
     }
 
-    pub fn place(&self) -> StorePlace<'_> {
+    pub fn location(&self) -> StoreLocation<'_> {
         match self.0.strip_prefix("file://") {
-            Some(path) => StorePlace::Folder(path),
+            Some(path) => StoreLocation::Directory(path),
             None => {
                 let rest = self.0.trim_start_matches("s3://");
                 let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-                StorePlace::Bucket { name, prefix: prefix.trim_matches('/') }
+                StoreLocation::Bucket { name, prefix: prefix.trim_matches('/') }
             }
         }
     }
@@ -208,13 +208,13 @@ impl TryFrom<String> for StoreUrl {
 
     fn try_from(text: String) -> Result<Self, String> {
         let plain = |b: u8| b.is_ascii_alphanumeric() || b"-_./".contains(&b);
-        let steps_back = |path: &str| path.split('/').any(|part| part == "..");
-        let folder = |path: &str| path.starts_with('/') && !path.chars().any(char::is_control) && !steps_back(path);
+        let has_parent_component = |path: &str| path.split('/').any(|part| part == "..");
+        let is_directory = |path: &str| path.starts_with('/') && !path.chars().any(char::is_control) && !has_parent_component(path);
         let bucket = |rest: &str| {
             let name = rest.split('/').next().unwrap_or_default();
-            !name.is_empty() && rest.bytes().all(plain) && !rest.contains("//") && !steps_back(rest)
+            !name.is_empty() && rest.bytes().all(plain) && !rest.contains("//") && !has_parent_component(rest)
         };
-        let known = text.strip_prefix("file://").is_some_and(folder) || text.strip_prefix("s3://").is_some_and(bucket);
+        let known = text.strip_prefix("file://").is_some_and(is_directory) || text.strip_prefix("s3://").is_some_and(bucket);
         if known && text.len() <= BACKUP_URL_BYTES_MAX {
             return Ok(Self(text));
         }
@@ -234,7 +234,7 @@ macro_rules! written_as_displayed {
         }
     )*};
 }
-written_as_displayed!(ByteSize, Span, HostPort, Name, StoreUrl, Host, Origin);
+written_as_displayed!(ByteSize, ConfigDuration, HostPort, Name, StoreUrl, Host, Origin);
 
 /// A value that nodes exchange before they communicate. It keeps clusters apart, but is not a security measure.
 #[derive(Clone, PartialEq, Eq, Deserialize)]

@@ -8,33 +8,33 @@ use std::collections::BTreeSet;
 
 use raft::eraftpb;
 
-use super::{Change, Refusal};
+use super::{MembershipChange, ProposalError};
 use crate::entry::{Entry, EntryKind, Members};
 use crate::id::{Index, ReplicaId};
 use crate::limits;
 
 /// Returns the membership after `change`. A change that affects more than one replica uses joint consensus.
-pub(super) fn target(members: &Members, leader: ReplicaId, change: Change) -> Result<Members, Refusal> {
+pub(super) fn target(members: &Members, leader: ReplicaId, change: MembershipChange) -> Result<Members, ProposalError> {
     let mut next = members.clone();
     match change {
-        Change::AddLearner(id) => {
+        MembershipChange::AddLearner(id) => {
             if id == ReplicaId(0) || !members.contains(id) && members.all().len() >= limits::MEMBERS_MAX {
-                return Err(Refusal::Unfit { id });
+                return Err(ProposalError::InvalidReplica { id });
             }
             if !members.contains(id) {
                 next.learners.insert(id);
             }
         }
-        Change::RemoveLearner(id) => {
-            if members.votes(id) {
-                return Err(Refusal::Unfit { id });
+        MembershipChange::RemoveLearner(id) => {
+            if members.is_voter(id) {
+                return Err(ProposalError::InvalidReplica { id });
             }
             next.learners.remove(&id);
         }
-        Change::Replace { add, remove } => replace(&mut next, leader, add, remove)?,
+        MembershipChange::Replace { add, remove } => replace(&mut next, leader, add, remove)?,
     }
     if next == *members {
-        return Err(Refusal::Nothing);
+        return Err(ProposalError::NoChange);
     }
     if step(members, &next).get_changes().len() > 1 {
         next.outgoing.clone_from(&members.voters);
@@ -48,12 +48,12 @@ fn replace(
     leader: ReplicaId,
     add: Option<ReplicaId>,
     remove: Option<ReplicaId>,
-) -> Result<(), Refusal> {
+) -> Result<(), ProposalError> {
     if let Some(id) = add.filter(|id| !next.contains(*id) || remove == Some(*id)) {
-        return Err(Refusal::Unfit { id });
+        return Err(ProposalError::InvalidReplica { id });
     }
     if remove == Some(leader) {
-        return Err(Refusal::RemovesLeader);
+        return Err(ProposalError::RemovesLeader);
     }
     if let Some(id) = add {
         next.learners.remove(&id);
@@ -63,7 +63,7 @@ fn replace(
         next.learners.remove(&id);
         next.voters.remove(&id);
     }
-    if next.voters.is_empty() { Err(Refusal::NoVoters) } else { Ok(()) }
+    if next.voters.is_empty() { Err(ProposalError::NoVoters) } else { Ok(()) }
 }
 
 /// Checks that a leader running this version could have proposed the entry.
@@ -87,7 +87,7 @@ pub(super) fn tracker(members: &Members, inflight_max: usize, next: Index) -> ra
     let first = if members.is_joint() { &members.outgoing } else { &members.voters };
     let voters = first.iter().map(|id| change(eraftpb::ConfChangeTransition::Auto, vec![voter(*id)]));
     let rest: Vec<_> = if members.is_joint() {
-        vec![step(&Members::of(first.iter().copied(), []), members)]
+        vec![step(&Members::new(first.iter().copied(), []), members)]
     } else {
         let learners = members.learners.iter();
         learners.map(|id| change(eraftpb::ConfChangeTransition::Auto, vec![learner(*id)])).collect()
@@ -172,50 +172,50 @@ mod tests {
     }
 
     fn three() -> Members {
-        Members::of(ids(&[1, 2, 3]), ids(&[4]))
+        Members::new(ids(&[1, 2, 3]), ids(&[4]))
     }
 
-    fn change(change: Change) -> Result<Members, Refusal> {
+    fn change(change: MembershipChange) -> Result<Members, ProposalError> {
         target(&three(), ReplicaId(1), change)
     }
 
-    fn swap(add: Option<u64>, remove: Option<u64>) -> Result<Members, Refusal> {
-        change(Change::Replace { add: add.map(ReplicaId), remove: remove.map(ReplicaId) })
+    fn swap(add: Option<u64>, remove: Option<u64>) -> Result<Members, ProposalError> {
+        change(MembershipChange::Replace { add: add.map(ReplicaId), remove: remove.map(ReplicaId) })
     }
 
     #[test]
     fn one_voter_changes_directly_and_two_use_joint_consensus() {
-        assert_eq!(swap(Some(4), None), Ok(Members::of(ids(&[1, 2, 3, 4]), [])));
-        assert_eq!(swap(None, Some(3)), Ok(Members::of(ids(&[1, 2]), ids(&[4]))));
-        let joint = Members { outgoing: ids(&[1, 2, 3]), auto_leave: true, ..Members::of(ids(&[1, 2, 4]), []) };
+        assert_eq!(swap(Some(4), None), Ok(Members::new(ids(&[1, 2, 3, 4]), [])));
+        assert_eq!(swap(None, Some(3)), Ok(Members::new(ids(&[1, 2]), ids(&[4]))));
+        let joint = Members { outgoing: ids(&[1, 2, 3]), auto_leave: true, ..Members::new(ids(&[1, 2, 4]), []) };
         assert_eq!(swap(Some(4), Some(3)), Ok(joint));
     }
 
     #[test]
     fn learners_can_be_added_and_removed() {
-        assert_eq!(change(Change::AddLearner(ReplicaId(5))), Ok(Members::of(ids(&[1, 2, 3]), ids(&[4, 5]))));
-        assert_eq!(change(Change::RemoveLearner(ReplicaId(4))), Ok(Members::of(ids(&[1, 2, 3]), [])));
+        assert_eq!(change(MembershipChange::AddLearner(ReplicaId(5))), Ok(Members::new(ids(&[1, 2, 3]), ids(&[4, 5]))));
+        assert_eq!(change(MembershipChange::RemoveLearner(ReplicaId(4))), Ok(Members::new(ids(&[1, 2, 3]), [])));
     }
 
     #[test]
     fn a_change_that_is_already_in_effect_is_rejected() {
-        assert_eq!(change(Change::AddLearner(ReplicaId(2))), Err(Refusal::Nothing));
-        assert_eq!(change(Change::AddLearner(ReplicaId(4))), Err(Refusal::Nothing));
-        assert_eq!(change(Change::RemoveLearner(ReplicaId(9))), Err(Refusal::Nothing));
-        assert_eq!(swap(Some(3), Some(9)), Err(Refusal::Nothing));
-        assert_eq!(swap(None, None), Err(Refusal::Nothing));
+        assert_eq!(change(MembershipChange::AddLearner(ReplicaId(2))), Err(ProposalError::NoChange));
+        assert_eq!(change(MembershipChange::AddLearner(ReplicaId(4))), Err(ProposalError::NoChange));
+        assert_eq!(change(MembershipChange::RemoveLearner(ReplicaId(9))), Err(ProposalError::NoChange));
+        assert_eq!(swap(Some(3), Some(9)), Err(ProposalError::NoChange));
+        assert_eq!(swap(None, None), Err(ProposalError::NoChange));
     }
 
     #[test]
     fn invalid_changes_are_rejected() {
-        assert_eq!(change(Change::AddLearner(ReplicaId(0))), Err(Refusal::Unfit { id: ReplicaId(0) }));
-        assert_eq!(change(Change::RemoveLearner(ReplicaId(2))), Err(Refusal::Unfit { id: ReplicaId(2) }));
-        assert_eq!(swap(Some(9), Some(3)), Err(Refusal::Unfit { id: ReplicaId(9) }));
-        assert_eq!(swap(Some(4), Some(4)), Err(Refusal::Unfit { id: ReplicaId(4) }));
-        assert_eq!(swap(Some(4), Some(1)), Err(Refusal::RemovesLeader));
-        let single = Members::of(ids(&[2]), []);
-        let last = Change::Replace { add: None, remove: Some(ReplicaId(2)) };
-        assert_eq!(target(&single, ReplicaId(1), last), Err(Refusal::NoVoters));
+        assert_eq!(change(MembershipChange::AddLearner(ReplicaId(0))), Err(ProposalError::InvalidReplica { id: ReplicaId(0) }));
+        assert_eq!(change(MembershipChange::RemoveLearner(ReplicaId(2))), Err(ProposalError::InvalidReplica { id: ReplicaId(2) }));
+        assert_eq!(swap(Some(9), Some(3)), Err(ProposalError::InvalidReplica { id: ReplicaId(9) }));
+        assert_eq!(swap(Some(4), Some(4)), Err(ProposalError::InvalidReplica { id: ReplicaId(4) }));
+        assert_eq!(swap(Some(4), Some(1)), Err(ProposalError::RemovesLeader));
+        let single = Members::new(ids(&[2]), []);
+        let last = MembershipChange::Replace { add: None, remove: Some(ReplicaId(2)) };
+        assert_eq!(target(&single, ReplicaId(1), last), Err(ProposalError::NoVoters));
     }
 
     #[test]
@@ -224,7 +224,7 @@ mod tests {
             outgoing: ids(&[1, 2, 3]),
             learners_next: ids(&[3]),
             auto_leave: true,
-            ..Members::of(ids(&[1, 4]), ids(&[5]))
+            ..Members::new(ids(&[1, 4]), ids(&[5]))
         };
         let explicit = Members { auto_leave: false, ..joint.clone() };
         for to in [Members::default(), three(), joint, explicit] {

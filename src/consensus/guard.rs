@@ -25,13 +25,13 @@
 //! same term are rejected.
 
 use super::changes;
-use super::message::{Message, MessageKind};
+use super::message::{RaftMessage, MessageKind};
 use crate::entry::Members;
 use crate::id::{Index, ReplicaId, Term};
 use crate::limits;
 
 /// The replica state needed to validate a message.
-pub(super) struct Gate {
+pub(super) struct MessageValidator {
     pub(super) id: ReplicaId,
     pub(super) term: Term,
     /// The leader of the current term, if known. May be this replica.
@@ -39,13 +39,13 @@ pub(super) struct Gate {
     pub(super) last_index: Index,
     /// Whether this replica is the leader. A former leader that restarted in the same term may receive valid responses beyond the end of
     /// its log.
-    pub(super) leads: bool,
+    pub(super) is_leader: bool,
     /// Whether this replica is a candidate whose own vote is not durable yet, so its vote requests have not been sent.
-    pub(super) votes_unasked: bool,
+    pub(super) vote_requests_unsent: bool,
 }
 
-impl Gate {
-    pub(super) fn check(&self, message: &Message) -> Result<(), &'static str> {
+impl MessageValidator {
+    pub(super) fn check(&self, message: &RaftMessage) -> Result<(), &'static str> {
         if message.to != self.id {
             return Err("it is addressed to another replica");
         }
@@ -68,11 +68,11 @@ impl Gate {
                 Err("the heartbeat commits beyond the end of the log")
             }
             MessageKind::AppendResponse
-                if self.leads && message.term == self.term && !message.reject && message.index > self.last_index =>
+                if self.is_leader && message.term == self.term && !message.reject && message.index > self.last_index =>
             {
                 Err("the response acknowledges entries that were never sent")
             }
-            MessageKind::RequestVoteResponse if message.term == self.term && self.votes_unasked => {
+            MessageKind::RequestVoteResponse if message.term == self.term && self.vote_requests_unsent => {
                 Err("the vote arrived before it was requested")
             }
             MessageKind::AppendResponse
@@ -87,19 +87,19 @@ impl Gate {
     }
 }
 
-fn check_numbers(message: &Message) -> Result<(), &'static str> {
+fn check_numbers(message: &RaftMessage) -> Result<(), &'static str> {
     if message.term == Term(0) {
         return Err("its term is zero");
     }
     let terms = [message.term, message.log_term, message.commit_term].map(|term| term.0);
     let indexes = [message.index, message.commit, message.reject_hint].map(|index| index.0);
-    if terms.into_iter().chain(indexes).any(|number| number > limits::LOG_NUMBER_MAX) {
+    if terms.into_iter().chain(indexes).any(|number| number > limits::RAFT_NUMBER_MAX) {
         return Err("a term or index is out of range");
     }
     Ok(())
 }
 
-fn check_append(message: &Message) -> Result<(), &'static str> {
+fn check_append(message: &RaftMessage) -> Result<(), &'static str> {
     if (message.index == Index(0)) != (message.log_term == Term(0)) {
         return Err("the index and term of the preceding entry are inconsistent");
     }
@@ -117,7 +117,7 @@ fn check_append(message: &Message) -> Result<(), &'static str> {
     Ok(())
 }
 
-fn check_offer(message: &Message) -> Result<(), &'static str> {
+fn check_offer(message: &RaftMessage) -> Result<(), &'static str> {
     if message.index == Index(0) || message.log_term == Term(0) {
         return Err("the snapshot offer has a zero index or term");
     }

@@ -91,7 +91,7 @@ impl MessageKind {
 
 /// A message between two replicas of a group. Which fields are used depends on the kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Message {
+pub struct RaftMessage {
     pub kind: MessageKind,
     pub to: ReplicaId,
     pub from: ReplicaId,
@@ -133,7 +133,7 @@ struct Header<'a> {
     entries: Vec<(Term, u8, u32)>,
 }
 
-impl Message {
+impl RaftMessage {
     /// Returns whether the message should be sent ahead of bulk data. True for all but appends with entries.
     pub fn is_control(&self) -> bool {
         self.entries.is_empty()
@@ -334,7 +334,7 @@ pub(super) mod tests {
     use super::*;
     use crate::entry::Members;
 
-    pub(crate) fn any_message() -> impl Strategy<Value = Message> {
+    pub(crate) fn any_message() -> impl Strategy<Value = RaftMessage> {
         let numbers = (0..5u64, 0..5u64, small(), small(), small(), small(), small(), small());
         let payload = prop_oneof![
             4 => proptest::collection::vec(any::<u8>(), 0..20).prop_map(|bytes| (EntryKind::Normal, bytes)),
@@ -357,7 +357,7 @@ pub(super) mod tests {
                     kind,
                     payload: payload.into(),
                 };
-                Message {
+                RaftMessage {
                     kind: MessageKind::ALL[kind],
                     to: ReplicaId(to),
                     from: ReplicaId(from),
@@ -381,14 +381,14 @@ pub(super) mod tests {
         (ids(), ids(), ids(), any::<bool>(), any::<bool>()).prop_map(
             |(voters, outgoing, learners, joint, auto_leave)| {
                 let learners = learners.into_iter().filter(|id| !voters.contains(id) && !outgoing.contains(id));
-                let simple = Members::of(voters.clone(), learners);
+                let simple = Members::new(voters.clone(), learners);
                 if joint { Members { outgoing, auto_leave, ..simple } } else { simple }
             },
         )
     }
 
     fn small() -> impl Strategy<Value = u64> {
-        prop_oneof![20 => 0..8u64, 1 => Just(limits::LOG_NUMBER_MAX), 1 => any::<u64>(), 1 => Just(u64::MAX)]
+        prop_oneof![20 => 0..8u64, 1 => Just(limits::RAFT_NUMBER_MAX), 1 => any::<u64>(), 1 => Just(u64::MAX)]
     }
 
     proptest! {
@@ -396,7 +396,7 @@ pub(super) mod tests {
 
         #[test]
         fn a_message_round_trips(message in any_message()) {
-            prop_assert_eq!(Message::decode(&message.encode().into()).unwrap(), message);
+            prop_assert_eq!(RaftMessage::decode(&message.encode().into()).unwrap(), message);
         }
 
         #[test]
@@ -407,7 +407,7 @@ pub(super) mod tests {
                 bytes[1..PREFIX_BYTES].copy_from_slice(&u32::try_from(header).unwrap().to_le_bytes());
             }
             let bytes = Bytes::from(bytes);
-            let _ = Message::decode(&bytes);
+            let _ = RaftMessage::decode(&bytes);
         }
 
         #[test]
@@ -419,7 +419,7 @@ pub(super) mod tests {
                 bytes.truncate(at);
             }
             let bytes = Bytes::from(bytes);
-            let _ = Message::decode(&bytes);
+            let _ = RaftMessage::decode(&bytes);
         }
     }
 
@@ -433,7 +433,7 @@ pub(super) mod tests {
             payload: Bytes::from_static(b"payload"),
         }];
         let input = Bytes::from(message.encode());
-        let decoded = Message::decode(&input).unwrap();
+        let decoded = RaftMessage::decode(&input).unwrap();
         assert!(input.as_ptr_range().contains(&decoded.entries[0].payload.as_ptr()));
         assert!(!decoded.is_control());
     }
@@ -444,8 +444,8 @@ pub(super) mod tests {
         assert!(bytes.len() <= 20, "{} bytes", bytes.len());
     }
 
-    fn empty(kind: MessageKind) -> Message {
-        Message {
+    fn empty(kind: MessageKind) -> RaftMessage {
+        RaftMessage {
             kind,
             to: ReplicaId(1),
             from: ReplicaId(2),

@@ -7,10 +7,10 @@
 //! The module does not write to disk (`storage` handles [`Effect::Persist`] and responds with [`Event::Persisted`]), interpret payloads, or
 //! know which node a replica is on.
 //!
-//! A group's membership is stored in its own Raft log. A change ([`Event::Change`]) is an ordinary entry that takes effect once it is
+//! A group's membership is stored in its own Raft log. A change ([`Event::MembershipChange`]) is an ordinary entry that takes effect once it is
 //! committed and emitted, at the same index on every replica ([`Effect::Members`]). A replica starts with the membership of its snapshot
 //! and finds later changes in its log. It may also start with an empty membership, in which case it follows a leader and learns it. If a
-//! follower needs trimmed entries, the leader offers it the position of its snapshot ([`Effect::Offered`]). The caller transfers the
+//! follower needs trimmed entries, the leader offers it the position of its snapshot ([`Effect::SnapshotOffered`]). The caller transfers the
 //! snapshot and creates a new replica from it; this module never reads snapshots.
 //!
 //! Invariants: `trimmed <= evicted <= applied <= committed <= last`, and `applied <= persisted <= last`. Entries through `trimmed` are
@@ -20,7 +20,7 @@ mod changes;
 #[cfg(test)]
 mod golden;
 mod guard;
-mod log;
+mod raft_log;
 mod message;
 mod reads;
 mod replica;
@@ -32,12 +32,12 @@ mod world;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::class::Class;
+use crate::class::ErrorClass;
 use crate::entry::{Entry, EntryKind, HardState, Members, Position};
 use crate::id::{Index, ReplicaId, ShardId, Term};
 
-pub use message::{Message, MessageKind};
-pub use replica::{Knobs, PeerState, PeerStatus, Replica, ReplicaOptions, ReplicaStatus, hard_state_behind};
+pub use message::{RaftMessage, MessageKind};
+pub use replica::{Knobs, PeerState, PeerStatus, Replica, ReplicaOptions, ReplicaStatus, hard_state_after_snapshot};
 
 /// An input to a replica.
 #[derive(Clone, Debug)]
@@ -45,7 +45,7 @@ pub enum Event {
     /// One tick of the logical clock has passed.
     Tick,
     /// A message arrived from another replica of the group.
-    Receive(Message),
+    Receive(RaftMessage),
     /// Proposes a payload. Results in exactly one of: a committed entry with the ticket, [`Effect::Refused`] or [`Effect::Abandoned`].
     Propose {
         /// A caller-chosen id, unique among pending proposals.
@@ -55,10 +55,10 @@ pub enum Event {
     },
     /// Proposes a membership change. Results in exactly one of: a committed entry with the ticket, [`Effect::Refused`] or
     /// [`Effect::Abandoned`].
-    Change {
+    MembershipChange {
         /// A caller-chosen id, unique among pending proposals.
         ticket: u64,
-        change: Change,
+        change: MembershipChange,
     },
     /// The [`Effect::Persist`] with this number is durable. Completions must arrive in the order of their effects.
     Persisted { number: u64 },
@@ -67,7 +67,7 @@ pub enum Event {
         /// An index emitted by [`Effect::Apply`]. Must not decrease.
         through: Index,
     },
-    /// Requests a linearizable read. Results in exactly one of [`Effect::ReadReady`] or [`Effect::ReadLost`].
+    /// Requests a linearizable read. Results in exactly one of [`Effect::ReadReady`] or [`Effect::ReadFailed`].
     Read {
         /// A caller-chosen id, unique among pending reads.
         ticket: u64,
@@ -117,11 +117,11 @@ pub enum Effect {
         hard_state: Option<HardState>,
     },
     /// Send a message. It may be lost, duplicated or reordered.
-    Send { to: ReplicaId, message: Message },
+    Send { to: ReplicaId, message: RaftMessage },
     /// Apply these entries, which directly follow the previous ones. Then send [`Event::Applied`].
     Apply {
         /// Contiguous, never empty.
-        entries: Vec<Committed>,
+        entries: Vec<CommittedEntry>,
     },
     /// The membership changes at `index`. This effect precedes the [`Effect::Apply`] that starts with that entry, so a snapshot at an
     /// earlier index has the previous membership.
@@ -133,7 +133,7 @@ pub enum Effect {
     /// The leader has trimmed entries that this replica needs. Fetch a snapshot at least this new, and recreate the replica from it
     /// ([`Replica::install_hard_state`]). Emitted once per leader and position, so the caller must retry a failed fetch itself. The replica
     /// keeps running in the meantime.
-    Offered {
+    SnapshotOffered {
         from: ReplicaId,
         /// The last entry that the snapshot contains.
         position: Position,
@@ -142,13 +142,13 @@ pub enum Effect {
         members: Members,
     },
     /// The proposal was not appended, so it is safe to retry elsewhere.
-    Refused { ticket: u64, why: Refusal },
+    Refused { ticket: u64, why: ProposalError },
     /// Leadership was lost before the proposal was known to be committed. It may or may not be applied.
     Abandoned { ticket: u64 },
     /// The read may be served once the state machine has applied `index`.
     ReadReady { ticket: u64, index: Index },
     /// The read failed or timed out.
-    ReadLost { ticket: u64, why: ReadLoss },
+    ReadFailed { ticket: u64, why: ReadIndexError },
     /// The role, term or known leader changed.
     Role {
         role: Role,
@@ -174,7 +174,7 @@ pub enum Effect {
 
 /// A committed entry for the state machine to apply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Committed {
+pub struct CommittedEntry {
     pub index: Index,
     pub term: Term,
     pub kind: EntryKind,
@@ -185,9 +185,9 @@ pub struct Committed {
     pub ticket: Option<u64>,
 }
 
-/// A membership change. A change that is already in effect is rejected with [`Refusal::Nothing`].
+/// A membership change. A change that is already in effect is rejected with [`ProposalError::NoChange`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum MembershipChange {
     /// Adds a new replica as a learner.
     AddLearner(ReplicaId),
     /// Promotes a learner, removes a replica, or both. Doing both uses joint consensus, which the leader leaves automatically.
@@ -203,34 +203,34 @@ pub enum Change {
 
 /// The reason why a proposal was not appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum ProposalError {
     /// This replica is not the leader, or is transferring leadership.
     NotLeader { leader: Option<ReplicaId> },
     /// Too much is uncommitted. A membership change is also rejected if another is in progress or the leader has not yet committed an entry
     /// in its term.
     Busy,
     /// The change is already in effect.
-    Nothing,
+    NoChange,
     /// The change would remove the last voter.
     NoVoters,
     /// The change would remove the leader. Transfer leadership first, then propose it to the new leader.
     RemovesLeader,
     /// The change is invalid for this replica. A promoted replica must be a member and must not be removed in the same change. A removed
     /// learner must not be a voter. A new replica needs a nonzero id, and the group must stay within `MEMBERS_MAX`.
-    Unfit { id: ReplicaId },
+    InvalidReplica { id: ReplicaId },
     /// The payload is empty or larger than `ENTRY_BYTES_MAX`.
-    Size { bytes: usize },
+    InvalidSize { bytes: usize },
 }
 
 /// The reason why a linearizable read failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReadLoss {
+pub enum ReadIndexError {
     /// This replica is not the leader, or lost leadership.
     NotLeader { leader: Option<ReplicaId> },
     /// Too many reads are pending.
     Busy,
     /// No majority responded within `READ_TICKS_MAX`.
-    Late,
+    Timeout,
 }
 
 /// The Raft role of a replica.
@@ -259,7 +259,7 @@ pub enum ConsensusError {
     },
     /// A message that no correct replica of this group would send to this one.
     #[error("{shard} rejected a {kind:?} message from replica {from}: {why}")]
-    Foreign {
+    InvalidMessage {
         shard: ShardId,
         /// The claimed sender.
         from: ReplicaId,
@@ -268,25 +268,25 @@ pub enum ConsensusError {
     },
     /// The recovered Raft log is inconsistent.
     #[error("the recovered Raft log of {shard} is invalid at index {index}: {why}")]
-    Recovered { shard: ShardId, index: Index, why: &'static str },
+    InvalidRecoveredLog { shard: ShardId, index: Index, why: &'static str },
     /// The entries read from disk for a follower differ from those that were written.
     #[error(
         "the entries of {shard} read from disk do not match its Raft log at index {index}; the WAL file is corrupt"
     )]
-    FetchedOther { shard: ShardId, index: Index },
+    FetchMismatch { shard: ShardId, index: Index },
     /// The replica options are inconsistent.
     #[error("the replica options of {shard} are invalid: {why}")]
-    Options { shard: ShardId, why: &'static str },
+    InvalidOptions { shard: ShardId, why: &'static str },
     #[error("cannot start Raft for {shard}")]
     Start { shard: ShardId, source: raft::Error },
 }
 
 impl ConsensusError {
-    pub fn class(&self) -> Class {
+    pub fn class(&self) -> ErrorClass {
         match self {
-            Self::Undecodable { .. } | Self::Foreign { .. } => Class::Refuse,
-            Self::Recovered { .. } | Self::FetchedOther { .. } | Self::Options { .. } | Self::Start { .. } => {
-                Class::Fatal
+            Self::Undecodable { .. } | Self::InvalidMessage { .. } => ErrorClass::Refuse,
+            Self::InvalidRecoveredLog { .. } | Self::FetchMismatch { .. } | Self::InvalidOptions { .. } | Self::Start { .. } => {
+                ErrorClass::Fatal
             }
         }
     }

@@ -6,15 +6,15 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::message::tests::any_message;
-use super::world::{SHARD, Seat, World, id, payload};
+use super::world::{SHARD, TestReplica, TestGroup, id, payload};
 use super::*;
-use crate::entry::Recovered;
-use crate::id::{Boot, Incarnation};
+use crate::entry::RecoveredRaftLog;
+use crate::id::{BootId, Incarnation};
 use crate::limits;
 
 #[test]
 fn three_replicas_elect_one_leader_and_replicate() {
-    let mut world = World::new(3, 1);
+    let mut world = TestGroup::new(3, 1);
     world.tick(2 * limits::ELECTION_TICKS);
     let leader = world.leader();
     world.propose(leader, 1, "one");
@@ -22,11 +22,11 @@ fn three_replicas_elect_one_leader_and_replicate() {
     world.run();
     world.tick(limits::HEARTBEAT_TICKS + 1);
     for at in 1..=3 {
-        let texts: Vec<_> = world.seat(at).applied.iter().map(|entry| entry.payload.clone()).collect();
+        let texts: Vec<_> = world.test_replica(at).applied.iter().map(|entry| entry.payload.clone()).collect();
         assert_eq!(texts, [Bytes::new(), payload("one"), payload("two")]);
     }
-    assert_eq!(world.seat(leader).answered(1), Some(Index(2)));
-    assert_eq!(world.seat(leader).answered(2), Some(Index(3)));
+    assert_eq!(world.test_replica(leader).commit_index_of(1), Some(Index(2)));
+    assert_eq!(world.test_replica(leader).commit_index_of(2), Some(Index(3)));
     let peers = world.replica(leader).peers();
     assert_eq!(peers.iter().map(|peer| peer.matched).collect::<Vec<_>>(), [Index(3), Index(3)]);
     assert!(peers.iter().all(|peer| peer.state == PeerState::Replicating && peer.active));
@@ -36,7 +36,7 @@ fn three_replicas_elect_one_leader_and_replicate() {
 fn two_followers_that_suspect_the_leader_elect_one_of_them_without_a_tick() {
     for (order, together) in [([2, 3], true), ([3, 2], true), ([2, 3], false), ([3, 2], false)] {
         for (behind, winner) in [(None, 2), (Some(2), 3), (Some(3), 2)] {
-            let mut world = World::led();
+            let mut world = TestGroup::with_leader();
             behind.into_iter().for_each(|at| world.isolate(at));
             world.propose(1, 1, "a");
             world.run();
@@ -56,11 +56,11 @@ fn two_followers_that_suspect_the_leader_elect_one_of_them_without_a_tick() {
 
 #[test]
 fn a_preferred_pre_candidate_without_a_majority_does_not_block_the_other() {
-    let mut world = World::new(5, 1);
+    let mut world = TestGroup::new(5, 1);
     world.step(id(5), Event::Campaign);
     world.tick(limits::HEARTBEAT_TICKS);
     [4, 5].into_iter().for_each(|at| world.isolate(at));
-    world.part(&[id(1)], &[id(3)]);
+    world.partition(&[id(1)], &[id(3)]);
     (1..=3).for_each(|at| world.step(id(at), Event::Campaign));
     world.tick(6 * limits::ELECTION_TICKS);
     assert_eq!(world.replica(2).role(), Role::Leader);
@@ -68,7 +68,7 @@ fn a_preferred_pre_candidate_without_a_majority_does_not_block_the_other() {
 
 #[test]
 fn one_follower_cannot_depose_a_live_leader() {
-    let mut world = World::led();
+    let mut world = TestGroup::with_leader();
     let term = world.replica(1).term();
     world.step(id(2), Event::Campaign);
     world.run();
@@ -78,9 +78,9 @@ fn one_follower_cannot_depose_a_live_leader() {
 
 #[test]
 fn a_responsive_peer_is_active_at_every_tick_and_a_silent_one_is_not() {
-    let mut world = World::led();
+    let mut world = TestGroup::with_leader();
     world.tick(2 * limits::ELECTION_TICKS);
-    let active = |world: &World| world.replica(1).peers().iter().filter(|peer| peer.active).count();
+    let active = |world: &TestGroup| world.replica(1).peers().iter().filter(|peer| peer.active).count();
     for _ in 0..3 * limits::ELECTION_TICKS {
         world.tick(1);
         assert_eq!(active(&world), 2);
@@ -95,11 +95,11 @@ fn a_responsive_peer_is_active_at_every_tick_and_a_silent_one_is_not() {
 
 #[test]
 fn a_learner_that_installs_a_snapshot_of_the_whole_log_counts_as_caught_up() {
-    let mut world = World::led();
+    let mut world = TestGroup::with_leader();
     world.propose(1, 1, "a");
     world.run();
     world.join(4);
-    world.change(1, 2, Change::AddLearner(id(4)));
+    world.change(1, 2, MembershipChange::AddLearner(id(4)));
     // The learner receives nothing until the whole log is trimmed.
     world.isolate(4);
     world.tick(limits::HEARTBEAT_TICKS);
@@ -114,8 +114,8 @@ fn a_learner_that_installs_a_snapshot_of_the_whole_log_counts_as_caught_up() {
 }
 
 /// Restarts all remaining replicas from their durable state.
-fn restart_all(world: &mut World) {
-    for at in world.everybody() {
+fn restart_all(world: &mut TestGroup) {
+    for at in world.replica_ids() {
         world.kill(at.0);
         world.restart(at.0);
     }
@@ -124,72 +124,72 @@ fn restart_all(world: &mut World) {
 
 #[test]
 fn a_moved_single_voter_group_restarts_without_its_old_replica() {
-    let mut world = World::new(1, 1);
+    let mut world = TestGroup::new(1, 1);
     world.step(id(1), Event::Campaign);
     world.run();
     world.join(2);
-    world.change(1, 1, Change::AddLearner(id(2)));
+    world.change(1, 1, MembershipChange::AddLearner(id(2)));
     world.tick(limits::HEARTBEAT_TICKS);
-    world.change(1, 2, Change::Replace { add: Some(id(2)), remove: None });
+    world.change(1, 2, MembershipChange::Replace { add: Some(id(2)), remove: None });
     world.tick(limits::HEARTBEAT_TICKS);
     world.step(id(1), Event::Transfer { to: id(2) });
     world.tick(limits::HEARTBEAT_TICKS);
-    world.change(2, 3, Change::Replace { add: None, remove: Some(id(1)) });
+    world.change(2, 3, MembershipChange::Replace { add: None, remove: Some(id(1)) });
     world.tick(limits::HEARTBEAT_TICKS);
-    assert_eq!(*world.replica(2).members(), Members::of([id(2)], []));
-    world.seats.remove(&id(1));
+    assert_eq!(*world.replica(2).members(), Members::new([id(2)], []));
+    world.replicas.remove(&id(1));
     restart_all(&mut world);
     assert_eq!(world.replica(2).role(), Role::Leader);
 }
 
 #[test]
 fn a_transfer_target_campaigns_once_it_has_applied_a_pending_membership_change() {
-    let mut world = World::led();
-    world.seat(2).busy = true;
+    let mut world = TestGroup::with_leader();
+    world.test_replica(2).busy = true;
     world.join(4);
-    world.change(1, 1, Change::AddLearner(id(4)));
+    world.change(1, 1, MembershipChange::AddLearner(id(4)));
     world.run();
     world.step(id(1), Event::Transfer { to: id(2) });
     world.run();
     assert_eq!(world.leader(), 1, "replica 2 has not applied the change yet");
-    let through = world.seat(2).applied.last().unwrap().index;
-    world.seat(2).busy = false;
+    let through = world.test_replica(2).applied.last().unwrap().index;
+    world.test_replica(2).busy = false;
     world.step(id(2), Event::Applied { through });
     world.run();
     assert_eq!(world.leader(), 2, "the transfer must complete without a tick");
 }
 
-/// Regression test for seed 11545230665833396380 of [`a_group_agrees_whatever_changes_and_whatever_is_lost`]. The `TimeoutNow` of a removed
+/// Regression test for seed 11545230665833396380 of [`a_group_agrees_despite_membership_changes_and_faults`]. The `TimeoutNow` of a removed
 /// leader must not be rejected as invalid, or the group waits for an election timeout.
 #[test]
 fn a_sole_voter_handles_timeout_now_once_its_log_is_durable() {
-    let mut world = World::new(2, 11_545_230_665_833_396_380);
+    let mut world = TestGroup::new(2, 11_545_230_665_833_396_380);
     world.step(id(2), Event::Campaign);
     world.run();
     // The leader proposes to remove the other replica, and crashes before it learns that the entry is committed.
     world.lost.insert(MessageKind::AppendResponse);
-    world.change(2, 1, Change::Replace { add: None, remove: Some(id(1)) });
+    world.change(2, 1, MembershipChange::Replace { add: None, remove: Some(id(1)) });
     world.run();
     world.kill(2);
     world.restart(2);
     world.heal();
     world.step(id(1), Event::Campaign);
     world.run();
-    assert_eq!(*world.replica(2).members(), Members::of([id(2)], []));
+    assert_eq!(*world.replica(2).members(), Members::new([id(2)], []));
     assert_eq!(world.leader(), 2, "the transfer must complete without a tick");
 }
 
 #[test]
 fn leadership_is_not_transferred_during_a_membership_change() {
-    let mut world = World::led();
+    let mut world = TestGroup::with_leader();
     world.join(4);
-    world.change(1, 1, Change::AddLearner(id(4)));
+    world.change(1, 1, MembershipChange::AddLearner(id(4)));
     world.tick(limits::HEARTBEAT_TICKS);
-    world.step(id(1), Event::Change { ticket: 2, change: Change::Replace { add: Some(id(4)), remove: Some(id(3)) } });
+    world.step(id(1), Event::MembershipChange { ticket: 2, change: MembershipChange::Replace { add: Some(id(4)), remove: Some(id(3)) } });
     world.step(id(1), Event::Transfer { to: id(2) });
     world.run();
     assert_eq!((world.leader(), world.replica(1).term()), (1, Term(1)));
-    assert_eq!(*world.replica(1).members(), Members::of([id(1), id(2), id(4)], []));
+    assert_eq!(*world.replica(1).members(), Members::new([id(1), id(2), id(4)], []));
     world.step(id(1), Event::Transfer { to: id(2) });
     world.run();
     assert_eq!((world.leader(), world.replica(2).term()), (2, Term(2)));
@@ -197,16 +197,16 @@ fn leadership_is_not_transferred_during_a_membership_change() {
 
 #[test]
 fn a_restarted_majority_does_not_need_a_replaced_replica() {
-    let mut world = World::led();
+    let mut world = TestGroup::with_leader();
     world.join(4);
-    world.change(1, 1, Change::AddLearner(id(4)));
+    world.change(1, 1, MembershipChange::AddLearner(id(4)));
     world.tick(limits::HEARTBEAT_TICKS);
-    world.change(1, 2, Change::Replace { add: Some(id(4)), remove: Some(id(3)) });
+    world.change(1, 2, MembershipChange::Replace { add: Some(id(4)), remove: Some(id(3)) });
     world.tick(2 * limits::HEARTBEAT_TICKS);
     for at in [1, 2, 4] {
-        assert_eq!(*world.replica(at).members(), Members::of([id(1), id(2), id(4)], []), "{at}");
+        assert_eq!(*world.replica(at).members(), Members::new([id(1), id(2), id(4)], []), "{at}");
     }
-    world.seats.remove(&id(3));
+    world.replicas.remove(&id(3));
     world.isolate(1);
     restart_all(&mut world);
     assert!([2, 4].contains(&world.leader()));
@@ -214,57 +214,57 @@ fn a_restarted_majority_does_not_need_a_replaced_replica() {
 
 #[test]
 fn a_single_replica_commits_once_its_own_write_is_durable() {
-    let mut world = World::new(1, 1);
-    world.seat(1).stuck = true;
+    let mut world = TestGroup::new(1, 1);
+    world.test_replica(1).stuck = true;
     world.tick(2 * limits::ELECTION_TICKS);
     world.propose(1, 1, "one");
     world.run();
     assert_eq!(world.replica(1).role(), Role::Leader);
     assert_eq!(world.replica(1).committed(), Index(0));
-    world.seat(1).stuck = false;
+    world.test_replica(1).stuck = false;
     world.run();
-    assert_eq!(world.seat(1).answered(1), Some(Index(2)));
+    assert_eq!(world.test_replica(1).commit_index_of(1), Some(Index(2)));
     world.step(id(1), Event::Read { ticket: 9 });
-    assert!(world.seat(1).notices.contains(&Effect::ReadReady { ticket: 9, index: Index(2) }));
+    assert!(world.test_replica(1).notices.contains(&Effect::ReadReady { ticket: 9, index: Index(2) }));
 }
 
 #[test]
 fn proposals_beyond_the_pending_limit_are_rejected() {
-    let mut world = World::led();
+    let mut world = TestGroup::with_leader();
     world.isolate(1);
     let full = limits::PROPOSALS_WAITING_MAX as u64;
     for ticket in 0..=full {
         world.propose(1, ticket, "x");
     }
     let refused: Vec<_> =
-        world.seat(1).notices.iter().filter(|notice| matches!(notice, Effect::Refused { .. })).collect();
-    assert_eq!(refused, [&Effect::Refused { ticket: full, why: Refusal::Busy }]);
+        world.test_replica(1).notices.iter().filter(|notice| matches!(notice, Effect::Refused { .. })).collect();
+    assert_eq!(refused, [&Effect::Refused { ticket: full, why: ProposalError::Busy }]);
     world.heal();
     world.run();
-    assert_eq!(world.seat(1).applied.len() as u64, full + 1);
+    assert_eq!(world.test_replica(1).applied.len() as u64, full + 1);
 }
 
 #[test]
 fn a_read_survives_lost_messages() {
-    let mut world = World::led();
+    let mut world = TestGroup::with_leader();
     world.step(id(1), Event::Read { ticket: 10 });
     world.wire.clear();
     world.tick(limits::HEARTBEAT_TICKS);
-    assert!(world.seat(1).notices.contains(&Effect::ReadReady { ticket: 10, index: Index(1) }));
+    assert!(world.test_replica(1).notices.contains(&Effect::ReadReady { ticket: 10, index: Index(1) }));
 }
 
 #[test]
 #[should_panic(expected = "write 1000 completed, but")]
 fn out_of_order_write_completions_panic() {
-    let mut world = World::led();
-    world.seat(1).stuck = true;
+    let mut world = TestGroup::with_leader();
+    world.test_replica(1).stuck = true;
     world.propose(1, 1, "one");
     world.step(id(1), Event::Persisted { number: 1000 });
 }
 
 #[test]
 fn a_failed_or_timed_out_fetch_is_retried() {
-    let mut world = World::led();
+    let mut world = TestGroup::with_leader();
     world.isolate(3);
     for ticket in 1..=5 {
         world.propose(1, ticket, "entry");
@@ -272,26 +272,26 @@ fn a_failed_or_timed_out_fetch_is_retried() {
     }
     world.step(id(1), Event::Evict { through: Index(4) });
     world.heal();
-    world.seat(1).stuck = true;
+    world.test_replica(1).stuck = true;
     world.tick(limits::HEARTBEAT_TICKS);
-    let Some(Effect::Fetch { number, .. }) = world.seat(1).fetches.pop_front() else {
+    let Some(Effect::Fetch { number, .. }) = world.test_replica(1).fetches.pop_front() else {
         panic!("no fetch was requested")
     };
     world.tick(4 * limits::HEARTBEAT_TICKS);
-    assert!(world.seat(1).fetches.is_empty(), "a pending fetch must not be duplicated");
+    assert!(world.test_replica(1).fetches.is_empty(), "a pending fetch must not be duplicated");
     world.step(id(1), Event::Fetched { number, entries: Vec::new() });
     world.tick(limits::HEARTBEAT_TICKS);
-    assert!(world.seat(1).fetches.pop_front().is_some(), "a failed fetch must be retried");
+    assert!(world.test_replica(1).fetches.pop_front().is_some(), "a failed fetch must be retried");
     world.tick(limits::FETCH_TICKS_MAX as usize + 2 * limits::HEARTBEAT_TICKS);
-    assert!(!world.seat(1).fetches.is_empty(), "a timed-out fetch must be retried");
-    world.seat(1).stuck = false;
+    assert!(!world.test_replica(1).fetches.is_empty(), "a timed-out fetch must be retried");
+    world.test_replica(1).stuck = false;
     world.tick(3 * limits::HEARTBEAT_TICKS);
-    assert_eq!(world.seat(3).applied.len(), 6);
+    assert_eq!(world.test_replica(3).applied.len(), 6);
 }
 
 #[test]
 fn fetched_entries_that_do_not_match_the_log_are_a_fatal_error() {
-    let mut world = World::led();
+    let mut world = TestGroup::with_leader();
     world.isolate(3);
     for ticket in 1..=5 {
         world.propose(1, ticket, "entry");
@@ -299,19 +299,19 @@ fn fetched_entries_that_do_not_match_the_log_are_a_fatal_error() {
     }
     world.step(id(1), Event::Evict { through: Index(4) });
     world.heal();
-    world.seat(1).stuck = true;
+    world.test_replica(1).stuck = true;
     world.tick(limits::HEARTBEAT_TICKS);
-    let Some(Effect::Fetch { number, from, .. }) = world.seat(1).fetches.pop_front() else { panic!("no fetch") };
+    let Some(Effect::Fetch { number, from, .. }) = world.test_replica(1).fetches.pop_front() else { panic!("no fetch") };
     let wrong = Entry { index: from, term: Term(99), kind: EntryKind::Normal, payload: payload("entry") };
     let event = Event::Fetched { number, entries: vec![wrong] };
-    let error = world.seat(1).replica.as_mut().unwrap().step(event, &mut Vec::new()).unwrap_err();
-    assert!(matches!(error, ConsensusError::FetchedOther { .. }));
-    assert_eq!(error.class(), Class::Fatal);
+    let error = world.test_replica(1).replica.as_mut().unwrap().step(event, &mut Vec::new()).unwrap_err();
+    assert!(matches!(error, ConsensusError::FetchMismatch { .. }));
+    assert_eq!(error.class(), ErrorClass::Fatal);
 }
 
 #[test]
 fn a_group_restarts_from_its_disks_and_trimmed_logs() {
-    let mut world = World::led();
+    let mut world = TestGroup::with_leader();
     for ticket in 1..=6 {
         world.propose(1, ticket, &format!("entry {ticket}"));
     }
@@ -336,7 +336,7 @@ fn a_group_restarts_from_its_disks_and_trimmed_logs() {
     world.run();
     world.tick(limits::HEARTBEAT_TICKS);
     for at in 1..=3 {
-        let texts: Vec<_> = world.seat(at).applied.iter().map(|entry| entry.payload.clone()).collect();
+        let texts: Vec<_> = world.test_replica(at).applied.iter().map(|entry| entry.payload.clone()).collect();
         assert_eq!(texts[1..7], (1..=6).map(|n| payload(&format!("entry {n}"))).collect::<Vec<_>>());
         assert_eq!(texts.last(), Some(&payload("after")));
     }
@@ -350,13 +350,13 @@ fn a_torn_write_of_a_new_term_starts_in_that_term_without_a_vote() {
         kind: EntryKind::Normal,
         payload: payload("entry"),
     };
-    let disk = Recovered {
+    let disk = RecoveredRaftLog {
         hard_state: HardState { term: Term(1), vote: Some(id(3)), commit: Index(9) },
         trimmed: Position::default(),
         entries: vec![entry(1, 1), entry(2, 4)],
     };
-    let mut world = World::new(3, 1);
-    let kept = (Index(0), Members::of([1, 2, 3].map(id), []));
+    let mut world = TestGroup::new(3, 1);
+    let kept = (Index(0), Members::new([1, 2, 3].map(id), []));
     world.start(id(2), disk, kept, Vec::new());
     assert_eq!(world.replica(2).term(), Term(4));
     assert_eq!(world.replica(2).committed(), Index(2));
@@ -368,7 +368,7 @@ fn an_inconsistent_recovered_log_is_rejected() {
     let entry =
         |index, term| Entry { index: Index(index), term: Term(term), kind: EntryKind::Normal, payload: payload("e") };
     let start = |trimmed: (u64, u64), entries: Vec<Entry>, applied| {
-        let recovered = Recovered {
+        let recovered = RecoveredRaftLog {
             hard_state: HardState::default(),
             trimmed: Position { index: Index(trimmed.0), term: Term(trimmed.1) },
             entries,
@@ -376,23 +376,23 @@ fn an_inconsistent_recovered_log_is_rejected() {
         Replica::new(options(1), recovered, Index(applied)).map(|_| ()).map_err(|error| error.class())
     };
     assert_eq!(start((4, 2), vec![entry(5, 2), entry(6, 3)], 5), Ok(()));
-    assert_eq!(start((4, 2), vec![entry(6, 2)], 4), Err(Class::Fatal));
-    assert_eq!(start((4, 2), vec![entry(5, 1)], 4), Err(Class::Fatal));
-    assert_eq!(start((4, 2), vec![entry(5, 2)], 3), Err(Class::Fatal));
-    assert_eq!(start((4, 2), vec![entry(5, 2)], 6), Err(Class::Fatal));
-    assert_eq!(start((4, 0), vec![], 4), Err(Class::Fatal));
-    let twice = ReplicaOptions { members: Members::of([1, 2].map(id), [id(2)]), ..options(1) };
+    assert_eq!(start((4, 2), vec![entry(6, 2)], 4), Err(ErrorClass::Fatal));
+    assert_eq!(start((4, 2), vec![entry(5, 1)], 4), Err(ErrorClass::Fatal));
+    assert_eq!(start((4, 2), vec![entry(5, 2)], 3), Err(ErrorClass::Fatal));
+    assert_eq!(start((4, 2), vec![entry(5, 2)], 6), Err(ErrorClass::Fatal));
+    assert_eq!(start((4, 0), vec![], 4), Err(ErrorClass::Fatal));
+    let twice = ReplicaOptions { members: Members::new([1, 2].map(id), [id(2)]), ..options(1) };
     assert!(matches!(
-        Replica::new(twice, Recovered::default(), Index(0)),
-        Err(ConsensusError::Options { shard: SHARD, .. })
+        Replica::new(twice, RecoveredRaftLog::default(), Index(0)),
+        Err(ConsensusError::InvalidOptions { shard: SHARD, .. })
     ));
 }
 
 #[test]
 fn a_non_voter_never_campaigns() {
-    for members in [Members::of([1, 2, 3].map(id), [id(4)]), Members::of([1, 2, 3].map(id), []), Members::default()] {
+    for members in [Members::new([1, 2, 3].map(id), [id(4)]), Members::new([1, 2, 3].map(id), []), Members::default()] {
         let options = ReplicaOptions { members, ..options(4) };
-        let mut learner = Replica::new(options, Recovered::default(), Index(0)).unwrap();
+        let mut learner = Replica::new(options, RecoveredRaftLog::default(), Index(0)).unwrap();
         let mut effects = Vec::new();
         assert_eq!(learner.role(), Role::Learner);
         learner.step(Event::Campaign, &mut effects).unwrap();
@@ -405,14 +405,14 @@ fn a_non_voter_never_campaigns() {
 
 #[test]
 fn a_leader_reports_the_role_and_progress_of_its_peers() {
-    let mut world = World::led();
+    let mut world = TestGroup::with_leader();
     world.join(4);
-    world.change(1, 7, Change::AddLearner(id(4)));
+    world.change(1, 7, MembershipChange::AddLearner(id(4)));
     world.run();
-    assert_eq!(world.seat(1).answered(7), Some(Index(2)));
-    let members = Members::of([1, 2, 3].map(id), [id(4)]);
+    assert_eq!(world.test_replica(1).commit_index_of(7), Some(Index(2)));
+    let members = Members::new([1, 2, 3].map(id), [id(4)]);
     assert_eq!(world.replica(1).members(), &members);
-    assert_eq!(world.replica(1).members_at(Index(1)), Some(&Members::of([1, 2, 3].map(id), [])));
+    assert_eq!(world.replica(1).members_at(Index(1)), Some(&Members::new([1, 2, 3].map(id), [])));
     assert_eq!(world.replica(1).members_at(Index(2)), Some(&members));
     let peers = world.replica(1).peers();
     assert_eq!(
@@ -424,19 +424,19 @@ fn a_leader_reports_the_role_and_progress_of_its_peers() {
 
 #[test]
 fn a_membership_change_is_abandoned_when_leadership_is_lost() {
-    let mut world = World::led();
+    let mut world = TestGroup::with_leader();
     world.isolate(1);
-    world.change(1, 7, Change::AddLearner(id(4)));
+    world.change(1, 7, MembershipChange::AddLearner(id(4)));
     world.tick(3 * limits::ELECTION_TICKS);
-    assert!(world.seat(1).notices.contains(&Effect::Abandoned { ticket: 7 }));
+    assert!(world.test_replica(1).notices.contains(&Effect::Abandoned { ticket: 7 }));
     world.heal();
     world.tick(3 * limits::ELECTION_TICKS);
-    assert_eq!(world.replica(1).members(), &Members::of([1, 2, 3].map(id), []));
+    assert_eq!(world.replica(1).members(), &Members::new([1, 2, 3].map(id), []));
 }
 
 #[test]
 fn a_snapshot_is_not_installed_if_the_log_has_caught_up_since_the_offer() {
-    let mut world = World::led();
+    let mut world = TestGroup::with_leader();
     world.isolate(3);
     world.propose(1, 1, "one");
     world.propose(1, 2, "two");
@@ -459,8 +459,8 @@ fn a_snapshot_is_not_installed_if_the_log_has_caught_up_since_the_offer() {
 
 #[test]
 fn a_sole_voter_sends_to_learners_only_once_its_term_is_durable() {
-    let options = ReplicaOptions { members: Members::of([id(1)], [id(2)]), ..options(1) };
-    let mut replica = Replica::new(options, Recovered::default(), Index(0)).unwrap();
+    let options = ReplicaOptions { members: Members::new([id(1)], [id(2)]), ..options(1) };
+    let mut replica = Replica::new(options, RecoveredRaftLog::default(), Index(0)).unwrap();
     let mut effects = Vec::new();
     replica.step(Event::Campaign, &mut effects).unwrap();
     assert_eq!(replica.role(), Role::Leader);
@@ -472,7 +472,7 @@ fn a_sole_voter_sends_to_learners_only_once_its_term_is_durable() {
 #[test]
 fn the_same_seed_gives_the_same_trace() {
     let story = |seed| {
-        let mut world = World::new(3, seed);
+        let mut world = TestGroup::new(3, seed);
         world.tick(3 * limits::ELECTION_TICKS);
         let leader = world.leader();
         world.propose(leader, 1, "one");
@@ -489,7 +489,7 @@ fn the_same_seed_gives_the_same_trace() {
 #[test]
 fn replicas_with_the_same_seed_do_not_split_the_vote_forever() {
     for seed in 0..50 {
-        let mut world = World::new(3, seed);
+        let mut world = TestGroup::new(3, seed);
         world.tick(4 * limits::ELECTION_TICKS);
         world.leader();
     }
@@ -499,8 +499,8 @@ fn options(id_: u64) -> ReplicaOptions {
     ReplicaOptions {
         shard: SHARD,
         id: id(id_),
-        members: Members::of([1, 2, 3].map(id), []),
-        boot: Boot(1),
+        members: Members::new([1, 2, 3].map(id), []),
+        boot: BootId(1),
         incarnation: Incarnation(1),
         seed: 1,
         knobs: Knobs::default(),
@@ -508,60 +508,60 @@ fn options(id_: u64) -> ReplicaOptions {
 }
 
 #[derive(Clone, Debug)]
-enum Poke {
-    Foreign(Message),
+enum FuzzInput {
+    ArbitraryMessage(RaftMessage),
     Tick,
     Campaign,
     Propose,
     Read,
-    Change(Change),
+    Change(MembershipChange),
     Persist,
     Evict,
     Trim,
 }
 
-fn any_change() -> impl Strategy<Value = Change> {
+fn any_change() -> impl Strategy<Value = MembershipChange> {
     let someone = || (0..6_u64).prop_map(ReplicaId);
     let maybe = || proptest::option::of(someone());
     prop_oneof![
-        2 => someone().prop_map(Change::AddLearner),
-        3 => (maybe(), maybe()).prop_map(|(add, remove)| Change::Replace { add, remove }),
-        1 => someone().prop_map(Change::RemoveLearner),
+        2 => someone().prop_map(MembershipChange::AddLearner),
+        3 => (maybe(), maybe()).prop_map(|(add, remove)| MembershipChange::Replace { add, remove }),
+        1 => someone().prop_map(MembershipChange::RemoveLearner),
     ]
 }
 
-fn any_poke() -> impl Strategy<Value = Poke> {
+fn any_fuzz_input() -> impl Strategy<Value = FuzzInput> {
     prop_oneof![
-        12 => any_message().prop_map(Poke::Foreign),
-        2 => Just(Poke::Tick),
-        1 => Just(Poke::Campaign),
-        1 => Just(Poke::Propose),
-        1 => Just(Poke::Read),
-        1 => any_change().prop_map(Poke::Change),
-        4 => Just(Poke::Persist),
-        1 => Just(Poke::Evict),
-        1 => Just(Poke::Trim),
+        12 => any_message().prop_map(FuzzInput::ArbitraryMessage),
+        2 => Just(FuzzInput::Tick),
+        1 => Just(FuzzInput::Campaign),
+        1 => Just(FuzzInput::Propose),
+        1 => Just(FuzzInput::Read),
+        1 => any_change().prop_map(FuzzInput::Change),
+        4 => Just(FuzzInput::Persist),
+        1 => Just(FuzzInput::Evict),
+        1 => Just(FuzzInput::Trim),
     ]
 }
 
 /// Feeds one input, which may be an arbitrary message, to the replica and executes the effects as a correct caller would.
-fn poke(replica: &mut Replica, writes: &mut VecDeque<u64>, poke: Poke) {
-    let event = match poke {
-        Poke::Foreign(mut message) => {
+fn feed_input(replica: &mut Replica, writes: &mut VecDeque<u64>, feed_input: FuzzInput) {
+    let event = match feed_input {
+        FuzzInput::ArbitraryMessage(mut message) => {
             message.to = replica.id();
             Event::Receive(message)
         }
-        Poke::Tick => Event::Tick,
-        Poke::Campaign => Event::Campaign,
-        Poke::Propose => Event::Propose { ticket: 1, payload: payload("own") },
-        Poke::Read => Event::Read { ticket: 1 },
-        Poke::Change(change) => Event::Change { ticket: 2, change },
-        Poke::Persist => match writes.pop_front() {
+        FuzzInput::Tick => Event::Tick,
+        FuzzInput::Campaign => Event::Campaign,
+        FuzzInput::Propose => Event::Propose { ticket: 1, payload: payload("own") },
+        FuzzInput::Read => Event::Read { ticket: 1 },
+        FuzzInput::Change(change) => Event::MembershipChange { ticket: 2, change },
+        FuzzInput::Persist => match writes.pop_front() {
             Some(number) => Event::Persisted { number },
             None => return,
         },
-        Poke::Evict => Event::Evict { through: replica.applied() },
-        Poke::Trim => {
+        FuzzInput::Evict => Event::Evict { through: replica.applied() },
+        FuzzInput::Trim => {
             replica.step(Event::SnapshotWritten { through: replica.applied() }, &mut Vec::new()).unwrap();
             Event::Trim { through: replica.applied() }
         }
@@ -570,7 +570,7 @@ fn poke(replica: &mut Replica, writes: &mut VecDeque<u64>, poke: Poke) {
     while let Some(event) = events.pop() {
         let mut effects = Vec::new();
         if let Err(error) = replica.step(event, &mut effects) {
-            assert_eq!(error.class(), Class::Refuse, "{error}");
+            assert_eq!(error.class(), ErrorClass::Refuse, "{error}");
         }
         let mut through = None;
         for effect in effects {
@@ -585,10 +585,10 @@ fn poke(replica: &mut Replica, writes: &mut VecDeque<u64>, poke: Poke) {
 }
 
 /// Applies one random fault or operation to a group of up to seven replicas.
-fn unrest(world: &mut World, ticket: u64, (what, one, other, records): (u8, u64, u64, usize)) {
-    let leads = |seat: &Seat| seat.replica.as_ref().is_some_and(|replica| replica.role() == Role::Leader);
-    let leader = world.seats.iter().find(|(_, seat)| leads(seat)).map(|(at, _)| at.0);
-    let at = world.everybody()[one as usize % world.seats.len()].0;
+fn random_operation(world: &mut TestGroup, ticket: u64, (what, one, other, records): (u8, u64, u64, usize)) {
+    let leads = |seat: &TestReplica| seat.replica.as_ref().is_some_and(|replica| replica.role() == Role::Leader);
+    let leader = world.replicas.iter().find(|(_, seat)| leads(seat)).map(|(at, _)| at.0);
+    let at = world.replica_ids()[one as usize % world.replicas.len()].0;
     match what {
         0..5 => world.tick(3),
         5 => world.isolate(at),
@@ -597,30 +597,30 @@ fn unrest(world: &mut World, ticket: u64, (what, one, other, records): (u8, u64,
             world.kill(at);
             world.restart(at);
         }
-        8 => world.seat(at).stuck ^= true,
+        8 => world.test_replica(at).stuck ^= true,
         9 => drop(world.wire.pop_front()),
-        10 if !world.seat(at).writes.is_empty() => {
-            world.tear(at, records);
+        10 if !world.test_replica(at).writes.is_empty() => {
+            world.crash_during_write(at, records);
             world.restart(at);
         }
         11 | 12 => {
             let through = Index(world.replica(at).applied().0.saturating_sub(records as u64));
-            let kept = world.seats[&id(at)].kept.0;
+            let kept = world.replicas[&id(at)].snapshot.0;
             world.trim(at, through.max(kept));
         }
         13 => {
             world.install(at);
         }
-        14 if !world.seats.contains_key(&id(one)) => world.join(one),
-        15 | 16 => world.change(leader.unwrap_or(at), ticket, Change::AddLearner(id(one))),
+        14 if !world.replicas.contains_key(&id(one)) => world.join(one),
+        15 | 16 => world.change(leader.unwrap_or(at), ticket, MembershipChange::AddLearner(id(one))),
         17..20 => {
             let maybe = |number: u64| (number > 0).then_some(id(number));
             let learners = world.replica(leader.unwrap_or(at)).members().learners.clone();
             let learner = learners.into_iter().nth(records);
-            let change = Change::Replace { add: learner.or(maybe(one)), remove: maybe(other) };
+            let change = MembershipChange::Replace { add: learner.or(maybe(one)), remove: maybe(other) };
             world.change(leader.unwrap_or(at), ticket, change);
         }
-        20 => world.change(leader.unwrap_or(at), ticket, Change::RemoveLearner(id(one))),
+        20 => world.change(leader.unwrap_or(at), ticket, MembershipChange::RemoveLearner(id(one))),
         _ => world.propose(leader.unwrap_or(at), ticket, &format!("entry {ticket}")),
     }
 }
@@ -629,15 +629,15 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_message_makes_a_replica_panic(pokes in proptest::collection::vec(any_poke(), 1..120), single: bool) {
+    fn no_message_makes_a_replica_panic(pokes in proptest::collection::vec(any_fuzz_input(), 1..120), single: bool) {
         let mut options = options(1);
         if single {
-            options.members = Members::of([id(1)], [id(2)]);
+            options.members = Members::new([id(1)], [id(2)]);
         }
-        let mut replica = Replica::new(options, Recovered::default(), Index(0)).unwrap();
+        let mut replica = Replica::new(options, RecoveredRaftLog::default(), Index(0)).unwrap();
         let mut writes = VecDeque::new();
         for next in pokes {
-            poke(&mut replica, &mut writes, next);
+            feed_input(&mut replica, &mut writes, next);
         }
     }
 
@@ -646,31 +646,31 @@ proptest! {
         steps in proptest::collection::vec((0..12u8, 1..4u64, 0..4_usize), 1..80),
         seed: u64,
     ) {
-        let mut world = World::new(3, seed);
+        let mut world = TestGroup::new(3, seed);
         for (ticket, (what, at, records)) in steps.into_iter().enumerate() {
             match what {
                 0..3 => world.tick(3),
                 3 => { world.isolate(at); }
                 4 => world.heal(),
                 5 => { world.kill(at); world.restart(at); }
-                6 => world.seat(at).stuck ^= true,
+                6 => world.test_replica(at).stuck ^= true,
                 7 => { world.wire.pop_front(); }
-                8..10 if !world.seat(at).writes.is_empty() => { world.tear(at, records); world.restart(at); }
+                8..10 if !world.test_replica(at).writes.is_empty() => { world.crash_during_write(at, records); world.restart(at); }
                 _ => world.propose(at, ticket as u64, &format!("entry {ticket}")),
             }
         }
         world.heal();
-        for seat in world.seats.values_mut() {
-            seat.stuck = false;
+        for replica in world.replicas.values_mut() {
+            replica.stuck = false;
         }
         world.tick(6 * limits::ELECTION_TICKS);
         let leader = world.leader();
         world.propose(leader, u64::MAX, "last");
         world.run();
         world.tick(limits::HEARTBEAT_TICKS);
-        let all: BTreeSet<usize> = world.seats.values().map(|seat| seat.applied.len()).collect();
+        let all: BTreeSet<usize> = world.replicas.values().map(|replica| replica.applied.len()).collect();
         prop_assert_eq!(all.len(), 1);
-        prop_assert!(world.seat(leader).answered(u64::MAX).is_some());
+        prop_assert!(world.test_replica(leader).commit_index_of(u64::MAX).is_some());
     }
 }
 
@@ -678,26 +678,26 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_group_agrees_whatever_changes_and_whatever_is_lost(
+    fn a_group_agrees_despite_membership_changes_and_faults(
         steps in proptest::collection::vec((0..24_u8, 1..8_u64, 0..8_u64, 0..4_usize), 1..160),
         seed: u64,
     ) {
-        let mut world = World::new(3, seed);
+        let mut world = TestGroup::new(3, seed);
         world.tick(2 * limits::ELECTION_TICKS);
         world.join(4);
         for (ticket, (what, one, other, records)) in steps.into_iter().enumerate() {
-            unrest(&mut world, ticket as u64, (what, one, other, records));
+            random_operation(&mut world, ticket as u64, (what, one, other, records));
         }
         world.heal();
-        for late in (1..8).filter(|at| !world.seats.contains_key(&id(*at))).collect::<Vec<_>>() {
+        for late in (1..8).filter(|at| !world.replicas.contains_key(&id(*at))).collect::<Vec<_>>() {
             world.join(late);
         }
-        for seat in world.seats.values_mut() {
-            seat.stuck = false;
+        for replica in world.replicas.values_mut() {
+            replica.stuck = false;
         }
         for _ in 0..12 {
             world.tick(2 * limits::ELECTION_TICKS);
-            for at in world.everybody() {
+            for at in world.replica_ids() {
                 world.install(at.0);
             }
         }
@@ -705,11 +705,11 @@ proptest! {
         world.propose(leader, u64::MAX, "last");
         world.run();
         world.tick(limits::HEARTBEAT_TICKS);
-        prop_assert!(world.seat(leader).answered(u64::MAX).is_some());
+        prop_assert!(world.test_replica(leader).commit_index_of(u64::MAX).is_some());
         let members = world.replica(leader).members().clone();
         prop_assert!(!members.is_joint());
         prop_assert_eq!(Some(&members), world.configurations.values().next_back());
-        let applied: BTreeSet<usize> = members.all().iter().map(|at| world.seats[at].applied.len()).collect();
+        let applied: BTreeSet<usize> = members.all().iter().map(|at| world.replicas[at].applied.len()).collect();
         prop_assert_eq!(applied.len(), 1);
     }
 }

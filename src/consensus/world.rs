@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use super::*;
-use crate::entry::Recovered;
-use crate::id::{Boot, Incarnation};
+use crate::entry::RecoveredRaftLog;
+use crate::id::{BootId, Incarnation};
 
 pub(super) const SHARD: ShardId = ShardId(7);
 
@@ -20,9 +20,9 @@ pub(super) fn payload(text: &str) -> Bytes {
 }
 
 /// A replica with its simulated disk and its recorded effects.
-pub(super) struct Seat {
+pub(super) struct TestReplica {
     pub(super) replica: Option<Replica>,
-    pub(super) disk: Recovered,
+    pub(super) disk: RecoveredRaftLog,
     pub(super) writes: VecDeque<Effect>,
     /// Whether the disk is stalled, so writes and fetches do not complete.
     pub(super) stuck: bool,
@@ -30,15 +30,15 @@ pub(super) struct Seat {
     pub(super) busy: bool,
     pub(super) fetches: VecDeque<Effect>,
     /// The last index and the membership of the newest snapshot.
-    pub(super) kept: (Index, Members),
+    pub(super) snapshot: (Index, Members),
     /// The last snapshot offer received.
     pub(super) offered: Option<(ReplicaId, Position, Members)>,
-    pub(super) applied: Vec<Committed>,
+    pub(super) applied: Vec<CommittedEntry>,
     pub(super) notices: Vec<Effect>,
 }
 
-impl Seat {
-    pub(super) fn answered(&self, ticket: u64) -> Option<Index> {
+impl TestReplica {
+    pub(super) fn commit_index_of(&self, ticket: u64) -> Option<Index> {
         self.applied.iter().find(|entry| entry.ticket == Some(ticket)).map(|entry| entry.index)
     }
 
@@ -74,9 +74,9 @@ impl Seat {
     }
 }
 
-pub(super) struct World {
-    pub(super) seats: BTreeMap<ReplicaId, Seat>,
-    pub(super) wire: VecDeque<Message>,
+pub(super) struct TestGroup {
+    pub(super) replicas: BTreeMap<ReplicaId, TestReplica>,
+    pub(super) wire: VecDeque<RaftMessage>,
     /// The `(sender, receiver)` links that drop every message.
     pub(super) cut: BTreeSet<(ReplicaId, ReplicaId)>,
     /// The message kinds that are dropped on every link.
@@ -88,20 +88,20 @@ pub(super) struct World {
     boots: u64,
     leaders: BTreeMap<Term, ReplicaId>,
     /// Every entry that any replica applied. All replicas must apply the same entry at each index.
-    history: BTreeMap<Index, Committed>,
+    history: BTreeMap<Index, CommittedEntry>,
     /// The membership from each index on, as reported by the first replica to reach it.
     pub(super) configurations: BTreeMap<Index, Members>,
 }
 
-impl World {
+impl TestGroup {
     pub(super) fn new(size: u64, seed: u64) -> Self {
-        Self::tuned(size, 0, seed, Knobs { append_bytes_max: 64, ..Knobs::default() })
+        Self::with_knobs(size, 0, seed, Knobs { append_bytes_max: 64, ..Knobs::default() })
     }
 
     /// Creates a group with ids for the voters first, then the learners.
-    pub(super) fn tuned(voters: u64, learners: u64, seed: u64, knobs: Knobs) -> Self {
+    pub(super) fn with_knobs(voters: u64, learners: u64, seed: u64, knobs: Knobs) -> Self {
         let mut world = Self {
-            seats: BTreeMap::new(),
+            replicas: BTreeMap::new(),
             wire: VecDeque::new(),
             cut: BTreeSet::new(),
             lost: BTreeSet::new(),
@@ -113,27 +113,27 @@ impl World {
             history: BTreeMap::new(),
             configurations: BTreeMap::new(),
         };
-        let members = Members::of((1..=voters).map(id), (voters + 1..=voters + learners).map(id));
+        let members = Members::new((1..=voters).map(id), (voters + 1..=voters + learners).map(id));
         for member in members.all() {
-            world.start(member, Recovered::default(), (Index(0), members.clone()), Vec::new());
+            world.start(member, RecoveredRaftLog::default(), (Index(0), members.clone()), Vec::new());
         }
         world.configurations.insert(Index(0), members);
         world
     }
 
     /// Returns the ids of all replicas, including crashed ones.
-    pub(super) fn everybody(&self) -> Vec<ReplicaId> {
-        self.seats.keys().copied().collect()
+    pub(super) fn replica_ids(&self) -> Vec<ReplicaId> {
+        self.replicas.keys().copied().collect()
     }
 
     /// Starts a new replica with an empty membership.
     pub(super) fn join(&mut self, at: u64) {
-        assert!(!self.seats.contains_key(&id(at)), "replica ids must not be reused");
-        self.start(id(at), Recovered::default(), (Index(0), Members::default()), Vec::new());
+        assert!(!self.replicas.contains_key(&id(at)), "replica ids must not be reused");
+        self.start(id(at), RecoveredRaftLog::default(), (Index(0), Members::default()), Vec::new());
     }
 
     /// Returns three replicas, of which the first is the leader and has committed its first entry.
-    pub(super) fn led() -> Self {
+    pub(super) fn with_leader() -> Self {
         let mut world = Self::new(3, 1);
         world.step(id(1), Event::Campaign);
         world.run();
@@ -141,56 +141,56 @@ impl World {
         world
     }
 
-    pub(super) fn start(&mut self, at: ReplicaId, disk: Recovered, kept: (Index, Members), applied: Vec<Committed>) {
+    pub(super) fn start(&mut self, at: ReplicaId, disk: RecoveredRaftLog, snapshot: (Index, Members), applied: Vec<CommittedEntry>) {
         self.boots += 1;
         let options = ReplicaOptions {
             shard: SHARD,
             id: at,
-            members: kept.1.clone(),
-            boot: Boot(self.boots),
+            members: snapshot.1.clone(),
+            boot: BootId(self.boots),
             incarnation: Incarnation(1),
             seed: self.seed,
             knobs: self.knobs,
         };
-        let replica = Replica::new(options, disk.clone(), kept.0).unwrap();
-        let seat = Seat {
+        let replica = Replica::new(options, disk.clone(), snapshot.0).unwrap();
+        let test_replica = TestReplica {
             replica: Some(replica),
             disk,
             writes: VecDeque::new(),
             stuck: false,
             busy: false,
             fetches: VecDeque::new(),
-            kept,
+            snapshot,
             offered: None,
             applied,
             notices: Vec::new(),
         };
-        self.seats.insert(at, seat);
+        self.replicas.insert(at, test_replica);
     }
 
     pub(super) fn kill(&mut self, at: u64) {
-        self.seat(at).replica = None;
+        self.test_replica(at).replica = None;
     }
 
     /// Crashes a replica during its oldest pending write, of which the first `records` records survive.
-    pub(super) fn tear(&mut self, at: u64, records: usize) {
-        let seat = self.seat(at);
-        seat.write_part(records).expect("the replica has a pending write");
-        seat.replica = None;
+    pub(super) fn crash_during_write(&mut self, at: u64, records: usize) {
+        let test_replica = self.test_replica(at);
+        test_replica.write_part(records).expect("the replica has a pending write");
+        test_replica.replica = None;
     }
 
     /// Restarts a crashed replica from its disk. Its state machine is reset to its snapshot.
     pub(super) fn restart(&mut self, at: u64) {
-        let seat = self.seats.remove(&id(at)).unwrap();
-        let applied = seat.applied.into_iter().filter(|entry| entry.index <= seat.kept.0).collect();
-        self.start(id(at), seat.disk, seat.kept, applied);
+        let test_replica = self.replicas.remove(&id(at)).unwrap();
+        let applied = test_replica.applied.into_iter().filter(|entry| entry.index <= test_replica.snapshot.0).collect();
+        self.start(id(at), test_replica.disk, test_replica.snapshot, applied);
     }
 
     /// Takes a snapshot through an index, which is durable immediately.
     pub(super) fn snapshot(&mut self, at: u64, through: Index) {
         let members = self.replica(at).members_at(through).cloned();
-        if let Some(members) = members.filter(|_| through >= self.seats[&id(at)].kept.0) {
-            self.seat(at).kept = (through, members);
+        if let Some(members) = members.filter(|_| through >= self.replicas[&id(at)].snapshot.0) {
+            self.test_replica(at).snapshot = (through, members);
         }
         self.step(id(at), Event::SnapshotWritten { through });
     }
@@ -203,10 +203,10 @@ impl World {
 
     /// Recreates a replica from the snapshot it was offered, if it still needs it. Returns whether there was an offer.
     pub(super) fn install(&mut self, at: u64) -> bool {
-        let Some((_, position, members)) = self.seat(at).offered.take() else { return false };
+        let Some((_, position, members)) = self.test_replica(at).offered.take() else { return false };
         let hard_state = self.replica(at).install_hard_state(position);
         if let Some(hard_state) = hard_state {
-            let disk = Recovered { hard_state, trimmed: position, entries: Vec::new() };
+            let disk = RecoveredRaftLog { hard_state, trimmed: position, entries: Vec::new() };
             let applied = self.history.range(..=position.index).map(|(_, entry)| entry.clone()).collect();
             self.start(id(at), disk, (position.index, members), applied);
         }
@@ -214,11 +214,11 @@ impl World {
     }
 
     pub(super) fn replica(&self, at: u64) -> &Replica {
-        self.seats[&id(at)].replica.as_ref().unwrap()
+        self.replicas[&id(at)].replica.as_ref().unwrap()
     }
 
-    pub(super) fn seat(&mut self, at: u64) -> &mut Seat {
-        self.seats.get_mut(&id(at)).unwrap()
+    pub(super) fn test_replica(&mut self, at: u64) -> &mut TestReplica {
+        self.replicas.get_mut(&id(at)).unwrap()
     }
 
     pub(super) fn step(&mut self, at: ReplicaId, event: Event) {
@@ -227,11 +227,11 @@ impl World {
 
     /// Steps a running replica and executes its effects. Writes and fetches are only queued.
     pub(super) fn try_step(&mut self, at: ReplicaId, event: Event) -> Result<(), ConsensusError> {
-        let Some(seat) = self.seats.get_mut(&at) else { return Ok(()) };
-        let Some(replica) = &mut seat.replica else { return Ok(()) };
+        let Some(test_replica) = self.replicas.get_mut(&at) else { return Ok(()) };
+        let Some(replica) = &mut test_replica.replica else { return Ok(()) };
         let mut effects = Vec::new();
         let outcome = replica.step(event, &mut effects);
-        let (mut applied, mut fresh, busy) = (None, Vec::new(), seat.busy);
+        let (mut applied, mut fresh, busy) = (None, Vec::new(), test_replica.busy);
         for effect in effects {
             self.trace.push((at, effect.clone()));
             match effect {
@@ -242,43 +242,43 @@ impl World {
                             "replica {at} persists a commit index beyond its written entries"
                         );
                     }
-                    seat.writes.push_back(effect);
+                    test_replica.writes.push_back(effect);
                 }
-                Effect::Fetch { .. } => seat.fetches.push_back(effect),
+                Effect::Fetch { .. } => test_replica.fetches.push_back(effect),
                 Effect::Send { to, ref message } => {
                     assert_eq!(to, message.to);
-                    self.wire.push_back(Message::decode(&message.encode().into()).unwrap());
+                    self.wire.push_back(RaftMessage::decode(&message.encode().into()).unwrap());
                 }
                 Effect::Apply { entries } => {
-                    let next = seat.applied.len() as u64 + 1;
+                    let next = test_replica.applied.len() as u64 + 1;
                     assert_eq!(entries[0].index, Index(next), "replica {at} applies entries out of order");
                     applied = entries.last().map(|entry| entry.index);
                     for entry in &entries {
-                        let bare = Committed { ticket: None, ..entry.clone() };
+                        let bare = CommittedEntry { ticket: None, ..entry.clone() };
                         let first = self.history.entry(entry.index).or_insert_with(|| {
                             fresh.push((entry.index, entry.term));
                             bare.clone()
                         });
                         assert_eq!(*first, bare, "replica {at} applies a different entry than other replicas");
                     }
-                    seat.applied.extend(entries);
+                    test_replica.applied.extend(entries);
                 }
                 Effect::Members { members, index } => {
-                    let next = seat.applied.len() as u64 + 1;
+                    let next = test_replica.applied.len() as u64 + 1;
                     assert_eq!(index, Index(next), "replica {at} must emit the membership directly before its entry");
                     let first = self.configurations.entry(index).or_insert_with(|| members.clone());
                     assert_eq!(*first, members, "replica {at} has a different membership at index {index}");
                 }
-                Effect::Offered { from, position, members } => seat.offered = Some((from, position, members)),
+                Effect::SnapshotOffered { from, position, members } => test_replica.offered = Some((from, position, members)),
                 Effect::Trimmed { position } => {
-                    seat.disk.trimmed = position;
-                    seat.disk.entries.retain(|entry| entry.index > position.index);
+                    test_replica.disk.trimmed = position;
+                    test_replica.disk.entries.retain(|entry| entry.index > position.index);
                 }
                 Effect::Refused { .. }
                 | Effect::Abandoned { .. }
                 | Effect::ReadReady { .. }
-                | Effect::ReadLost { .. }
-                | Effect::Role { .. } => seat.notices.push(effect),
+                | Effect::ReadFailed { .. }
+                | Effect::Role { .. } => test_replica.notices.push(effect),
             }
         }
         for (index, term) in fresh {
@@ -298,9 +298,9 @@ impl World {
     /// the last change before the entry.
     fn is_durable(&self, index: Index, term: Term) -> bool {
         let has = |voter: &&ReplicaId| {
-            self.seats.get(voter).is_some_and(|seat| {
+            self.replicas.get(voter).is_some_and(|test_replica| {
                 let holds = |entry: &Entry| (entry.index, entry.term) == (index, term);
-                seat.disk.trimmed.index >= index || seat.disk.entries.iter().any(holds)
+                test_replica.disk.trimmed.index >= index || test_replica.disk.entries.iter().any(holds)
             })
         };
         let majority =
@@ -311,8 +311,8 @@ impl World {
 
     /// Checks that the indexes are ordered, each term has one leader, and the replica's membership matches its emitted entries.
     fn check(&mut self, at: ReplicaId) {
-        let seat = &self.seats[&at];
-        let status = seat.replica.as_ref().unwrap().status();
+        let test_replica = &self.replicas[&at];
+        let status = test_replica.replica.as_ref().unwrap().status();
         let marks = [status.trimmed, status.evicted, status.applied, status.committed, status.last];
         assert!(marks.is_sorted(), "{marks:?}");
         assert!(status.applied <= status.persisted && status.persisted <= status.last);
@@ -320,9 +320,9 @@ impl World {
             let leader = *self.leaders.entry(status.term).or_insert(at);
             assert_eq!(leader, at, "term {} has two leaders", status.term);
         }
-        let given = seat.applied.last().map_or(status.applied, |entry| entry.index);
+        let given = test_replica.applied.last().map_or(status.applied, |entry| entry.index);
         let known = self.configurations.range(..=given).next_back().map(|(_, members)| members);
-        let newcomer = seat.kept.1.is_empty() && status.members.is_empty();
+        let newcomer = test_replica.snapshot.1.is_empty() && status.members.is_empty();
         assert!(
             newcomer || known == Some(&status.members),
             "replica {at} has the wrong membership {:?}",
@@ -330,24 +330,24 @@ impl World {
         );
     }
 
-    pub(super) fn connected(&self, message: &Message) -> bool {
+    pub(super) fn connected(&self, message: &RaftMessage) -> bool {
         !self.cut.contains(&(message.from, message.to)) && !self.lost.contains(&message.kind)
     }
 
     /// Cuts every link between two sets of replicas.
-    pub(super) fn part(&mut self, one: &[ReplicaId], other: &[ReplicaId]) {
+    pub(super) fn partition(&mut self, one: &[ReplicaId], other: &[ReplicaId]) {
         for (from, to) in one.iter().flat_map(|from| other.iter().map(move |to| (*from, *to))) {
             self.cut.extend([(from, to), (to, from)]);
         }
     }
 
     pub(super) fn isolate(&mut self, at: u64) {
-        let others: Vec<_> = self.everybody().into_iter().filter(|other| *other != id(at)).collect();
-        self.part(&[id(at)], &others);
+        let others: Vec<_> = self.replica_ids().into_iter().filter(|other| *other != id(at)).collect();
+        self.partition(&[id(at)], &others);
     }
 
     fn is_isolated(&self, at: ReplicaId) -> bool {
-        self.everybody().into_iter().all(|other| other == at || self.cut.contains(&(at, other)))
+        self.replica_ids().into_iter().all(|other| other == at || self.cut.contains(&(at, other)))
     }
 
     pub(super) fn heal(&mut self) {
@@ -365,8 +365,8 @@ impl World {
                 continue;
             }
             let Some(at) = self.ready_disk() else { return };
-            let seat = self.seats.get_mut(&at).unwrap();
-            let event = seat.write().or_else(|| seat.fetch()).unwrap();
+            let test_replica = self.replicas.get_mut(&at).unwrap();
+            let event = test_replica.write().or_else(|| test_replica.fetch()).unwrap();
             self.step(at, event);
         }
         panic!("the group never becomes idle");
@@ -374,22 +374,22 @@ impl World {
 
     fn ready_disk(&self) -> Option<ReplicaId> {
         let ready =
-            |seat: &Seat| !seat.stuck && seat.replica.is_some() && !(seat.writes.is_empty() && seat.fetches.is_empty());
-        self.seats.iter().find(|(_, seat)| ready(seat)).map(|(at, _)| *at)
+            |test_replica: &TestReplica| !test_replica.stuck && test_replica.replica.is_some() && !(test_replica.writes.is_empty() && test_replica.fetches.is_empty());
+        self.replicas.iter().find(|(_, test_replica)| ready(test_replica)).map(|(at, _)| *at)
     }
 
     /// Ticks every replica `ticks` times, running until idle after each tick.
     pub(super) fn tick(&mut self, ticks: usize) {
         for _ in 0..ticks {
-            for at in self.everybody() {
+            for at in self.replica_ids() {
                 self.step(at, Event::Tick);
             }
             self.run();
         }
     }
 
-    pub(super) fn change(&mut self, at: u64, ticket: u64, change: Change) {
-        self.step(id(at), Event::Change { ticket, change });
+    pub(super) fn change(&mut self, at: u64, ticket: u64, change: MembershipChange) {
+        self.step(id(at), Event::MembershipChange { ticket, change });
     }
 
     pub(super) fn propose(&mut self, at: u64, ticket: u64, text: &str) {
@@ -398,11 +398,11 @@ impl World {
 
     /// Returns the only leader that is not isolated.
     pub(super) fn leader(&self) -> u64 {
-        let leads = |(at, seat): (&ReplicaId, &Seat)| {
-            let leads = seat.replica.as_ref().is_some_and(|replica| replica.role() == Role::Leader);
+        let leads = |(at, test_replica): (&ReplicaId, &TestReplica)| {
+            let leads = test_replica.replica.as_ref().is_some_and(|replica| replica.role() == Role::Leader);
             (leads && !self.is_isolated(*at)).then_some(at.0)
         };
-        let leaders: Vec<u64> = self.seats.iter().filter_map(leads).collect();
+        let leaders: Vec<u64> = self.replicas.iter().filter_map(leads).collect();
         assert_eq!(leaders.len(), 1, "expected exactly one leader");
         leaders[0]
     }

@@ -5,7 +5,7 @@ use millpond_base::record::Text;
 
 /// The text encoding of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Encoding {
+pub enum TextEncoding {
     /// UTF-8 or a single-byte encoding, decided for each line.
     Bytes,
     /// Little-endian UTF-16, as Windows writes it.
@@ -16,7 +16,7 @@ pub enum Encoding {
 
 /// The error for a file that is not text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unreadable {
+pub enum NotText {
     /// The file has a recognized binary format.
     #[error("this is {0}, not text")]
     Known(&'static str),
@@ -26,7 +26,7 @@ pub enum Unreadable {
 }
 
 /// The magic bytes of formats that users send by mistake.
-const KINDS: [(&[u8], &str); 16] = [
+const BINARY_FORMATS: [(&[u8], &str); 16] = [
     (b"PK\x03\x04", "a zip archive: extract it first"),
     (b"7z\xbc\xaf\x27\x1c", "a 7-Zip archive: extract it first"),
     (b"Rar!", "a RAR archive: extract it first"),
@@ -54,77 +54,77 @@ const CONTROL_RATIO: usize = 20;
 ///
 /// # Errors
 /// Fails if the file is not text.
-pub fn sniff(start: &[u8]) -> Result<Encoding, Unreadable> {
+pub fn sniff(start: &[u8]) -> Result<TextEncoding, NotText> {
     if start.starts_with(b"\xff\xfe") {
-        return Ok(Encoding::Utf16Little);
+        return Ok(TextEncoding::Utf16Little);
     }
     if start.starts_with(b"\xfe\xff") {
-        return Ok(Encoding::Utf16Big);
+        return Ok(TextEncoding::Utf16Big);
     }
-    if let Some((_, kind)) = KINDS.iter().find(|(magic, _)| start.starts_with(magic)) {
-        return Err(Unreadable::Known(kind));
+    if let Some((_, kind)) = BINARY_FORMATS.iter().find(|(magic, _)| start.starts_with(magic)) {
+        return Err(NotText::Known(kind));
     }
     if start.get(257..262) == Some(b"ustar") {
-        return Err(Unreadable::Known("a tar archive: extract it first"));
+        return Err(NotText::Known("a tar archive: extract it first"));
     }
     let pairs = start.chunks_exact(2);
     let (all, [high, low]) = (pairs.len(), [0, 1].map(|at| pairs.clone().filter(|pair| pair[at] == 0).count()));
     // Logs are mostly ASCII, so in UTF-16 every other byte is zero.
     if all > 1 && low * 10 >= all * 8 && high == 0 {
-        return Ok(Encoding::Utf16Little);
+        return Ok(TextEncoding::Utf16Little);
     }
     if all > 1 && high * 10 >= all * 8 && low == 0 {
-        return Ok(Encoding::Utf16Big);
+        return Ok(TextEncoding::Utf16Big);
     }
     // A file that was truncated while a service was writing to it starts with a run of zero bytes.
     let text = &start[start.iter().take_while(|byte| **byte == 0).count()..];
     let is_control = |byte: &&u8| **byte < b' ' && !b"\t\n\r\x08\x0b\x0c\x1b".contains(byte);
     let controls = text.iter().filter(is_control).count();
     if controls * CONTROL_RATIO > text.len() || text.is_empty() && !start.is_empty() {
-        return Err(Unreadable::Binary);
+        return Err(NotText::Binary);
     }
-    Ok(Encoding::Bytes)
+    Ok(TextEncoding::Bytes)
 }
 
 /// Converts the chunks of a file to UTF-8. Single-byte encodings pass through and are converted line by line later.
 #[derive(Debug, Default)]
-pub(crate) struct Decoder {
-    encoding: Option<Encoding>,
+pub(crate) struct TextDecoder {
+    encoding: Option<TextEncoding>,
     /// Buffered bytes: an incomplete character, or too few bytes to detect the encoding.
-    held: Vec<u8>,
+    buffered: Vec<u8>,
 }
 
-impl Decoder {
-    pub(crate) fn decode(&mut self, piece: Bytes, is_end: bool) -> Bytes {
-        let piece = if self.held.is_empty() { piece } else { [&self.held[..], &piece].concat().into() };
-        self.held.clear();
+impl TextDecoder {
+    pub(crate) fn decode(&mut self, chunk: Bytes, is_end: bool) -> Bytes {
+        let chunk = if self.buffered.is_empty() { chunk } else { [&self.buffered[..], &chunk].concat().into() };
+        self.buffered.clear();
         let encoding = match self.encoding {
             Some(encoding) => encoding,
-            None if piece.len() < 4 && !is_end => {
-                self.held.extend_from_slice(&piece);
+            None if chunk.len() < 4 && !is_end => {
+                self.buffered.extend_from_slice(&chunk);
                 return Bytes::new();
             }
             None => {
                 // The caller may choose to read a binary file as text.
-                let encoding = sniff(&piece[..piece.len().min(SNIFFED_BYTES)]).unwrap_or(Encoding::Bytes);
+                let encoding = sniff(&chunk[..chunk.len().min(SNIFFED_BYTES)]).unwrap_or(TextEncoding::Bytes);
                 self.encoding = Some(encoding);
-                let mark =
-                    [&b"\xef\xbb\xbf"[..], b"\xff\xfe", b"\xfe\xff"].into_iter().find(|mark| piece.starts_with(mark));
-                return self.decode(piece.slice(mark.map_or(0, <[u8]>::len)..), is_end);
+                let bom =
+                    [&b"\xef\xbb\xbf"[..], b"\xff\xfe", b"\xfe\xff"].into_iter().find(|bom| chunk.starts_with(bom));
+                return self.decode(chunk.slice(bom.map_or(0, <[u8]>::len)..), is_end);
             }
         };
         let unit: fn([u8; 2]) -> u16 = match encoding {
-            Encoding::Bytes => return piece,
-            Encoding::Utf16Little => u16::from_le_bytes,
-            Encoding::Utf16Big => u16::from_be_bytes,
+            TextEncoding::Bytes => return chunk,
+            TextEncoding::Utf16Little => u16::from_le_bytes,
+            TextEncoding::Utf16Big => u16::from_be_bytes,
         };
-        let mut units: Vec<u16> = piece.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
-        let mut whole = piece.len() / 2 * 2;
+        let mut units: Vec<u16> = chunk.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
+        let mut whole = chunk.len() / 2 * 2;
         if units.last().is_some_and(|last| (0xd800..0xdc00).contains(last)) && !is_end {
             units.pop();
             whole -= 2;
         }
-        self.held.extend_from_slice(&piece[whole..]);
+        self.buffered.extend_from_slice(&chunk[whole..]);
         String::from_utf16_lossy(&units).into()
     }
 }
@@ -134,21 +134,21 @@ impl Decoder {
 /// If no non-ASCII byte sequence is valid UTF-8, the line is decoded as Windows-1252, the most common legacy Western encoding. If only some
 /// are invalid, those are replaced and the rest are kept.
 pub(crate) fn text(bytes: &Bytes) -> Text {
-    let gap = bytes.iter().take_while(|byte| **byte == 0).count();
-    let bytes = bytes.slice(gap..bytes.len() - usize::from(bytes.len() > gap && bytes.ends_with(b"\r")));
+    let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
+    let bytes = bytes.slice(zeros..bytes.len() - usize::from(bytes.len() > zeros && bytes.ends_with(b"\r")));
     if let Some(text) = Text::from_utf8(bytes.clone()) {
         return text;
     }
-    let has_some = bytes.utf8_chunks().any(|chunk| !chunk.valid().is_ascii());
-    if has_some {
+    let has_utf8 = bytes.utf8_chunks().any(|chunk| !chunk.valid().is_ascii());
+    if has_utf8 {
         return String::from_utf8_lossy(&bytes).into_owned().into();
     }
-    let text: String = bytes.iter().map(|byte| old(*byte)).collect();
+    let text: String = bytes.iter().map(|byte| windows_1252(*byte)).collect();
     text.into()
 }
 
 /// Decodes a Windows-1252 byte.
-fn old(byte: u8) -> char {
+fn windows_1252(byte: u8) -> char {
     const HIGH: [char; 32] = [
         '€', '\u{fffd}', '‚', 'ƒ', '„', '…', '†', '‡', 'ˆ', '‰', 'Š', '‹', 'Œ', '\u{fffd}', 'Ž', '\u{fffd}',
         '\u{fffd}', '‘', '’', '“', '”', '•', '–', '—', '˜', '™', 'š', '›', 'œ', '\u{fffd}', 'ž', 'Ÿ',
@@ -165,18 +165,18 @@ mod tests {
 
     use super::*;
 
-    fn decoded(bytes: &[u8], piece: usize) -> String {
-        let mut decoder = Decoder::default();
+    fn decoded(bytes: &[u8], chunk: usize) -> String {
+        let mut decoder = TextDecoder::default();
         let mut text = Vec::new();
-        for piece in bytes.chunks(piece.max(1)) {
-            text.extend_from_slice(&decoder.decode(Bytes::copy_from_slice(piece), false));
+        for chunk in bytes.chunks(chunk.max(1)) {
+            text.extend_from_slice(&decoder.decode(Bytes::copy_from_slice(chunk), false));
         }
         text.extend_from_slice(&decoder.decode(Bytes::new(), true));
         String::from_utf8(text).unwrap()
     }
 
-    fn utf16(text: &str, mark: &[u8], bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
-        mark.iter().copied().chain(text.encode_utf16().flat_map(bytes)).collect()
+    fn utf16(text: &str, bom: &[u8], bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        bom.iter().copied().chain(text.encode_utf16().flat_map(bytes)).collect()
     }
 
     #[test]
@@ -191,10 +191,10 @@ mod tests {
     #[test]
     fn binary_files_are_detected_and_known_formats_are_named() {
         assert!(sniff(b"PK\x03\x04\x14").unwrap_err().to_string().contains("zip"));
-        assert_eq!(sniff(&[7, 1, 2, 3, 0, 0, 5, 200]), Err(Unreadable::Binary));
-        assert_eq!(sniff(&[0; 64]), Err(Unreadable::Binary));
+        assert_eq!(sniff(&[7, 1, 2, 3, 0, 0, 5, 200]), Err(NotText::Binary));
+        assert_eq!(sniff(&[0; 64]), Err(NotText::Binary));
         for text in [&b""[..], b"\0\0\0\0one line\n", b"\x1b[32mINFO\x1b[0m x\n", "größer\n".as_bytes(), b"a"] {
-            assert_eq!(sniff(text), Ok(Encoding::Bytes), "{text:?}");
+            assert_eq!(sniff(text), Ok(TextEncoding::Bytes), "{text:?}");
         }
     }
 
@@ -202,11 +202,11 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(256))]
 
         #[test]
-        fn text_decodes_the_same_in_every_encoding_and_chunk_size(text in "[ -~]{2}[ -~äß€😀]{0,40}", piece in 1_usize..9) {
+        fn text_decodes_the_same_in_every_encoding_and_chunk_size(text in "[ -~]{2}[ -~äß€😀]{0,40}", chunk in 1_usize..9) {
             let marked = [&b"\xef\xbb\xbf"[..], text.as_bytes()].concat();
-            prop_assert_eq!(&decoded(&marked, piece), &text);
-            prop_assert_eq!(&decoded(&utf16(&text, b"\xff\xfe", u16::to_le_bytes), piece), &text);
-            prop_assert_eq!(&decoded(&utf16(&text, b"\xfe\xff", u16::to_be_bytes), piece), &text);
+            prop_assert_eq!(&decoded(&marked, chunk), &text);
+            prop_assert_eq!(&decoded(&utf16(&text, b"\xff\xfe", u16::to_le_bytes), chunk), &text);
+            prop_assert_eq!(&decoded(&utf16(&text, b"\xfe\xff", u16::to_be_bytes), chunk), &text);
         }
     }
 }

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::error::LinkError;
-use crate::id::{Boot, NodeId};
+use crate::id::{BootId, NodeId};
 use crate::limits::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, MESSAGE_BYTES_MAX, REFUSAL_BYTES_MAX};
 use crate::versioned;
 
@@ -29,9 +29,9 @@ pub const VERSION: u8 = 1;
 
 /// The incarnation of one end of a link. A larger value is newer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Life {
+pub struct LinkIncarnation {
     /// The incarnation of the node's process. Never zero.
-    pub boot: Boot,
+    pub boot: BootId,
     /// Counts the starts of the link within that process.
     pub incarnation: u64,
 }
@@ -66,7 +66,7 @@ macro_rules! wire {
 
 wire! {
     /// The priority class of a frame. Each class has its own credit.
-    Lane {
+    LinkPriority {
         /// Small, urgent messages: heartbeats, votes and acknowledgements.
         Control = 0,
         /// Large messages, which wait for credit.
@@ -76,7 +76,7 @@ wire! {
 
 wire! {
     /// The payload type of a frame.
-    Kind {
+    FrameKind {
         /// Carries liveness, credit and, periodically, the hello.
         Heartbeat = 0,
         /// Carries only credit.
@@ -169,19 +169,19 @@ impl Fault {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Header {
+pub struct FrameHeader {
     pub from: NodeId,
     /// The recipient. Any other node drops the frame.
     pub to: NodeId,
     /// The sender's incarnation.
-    pub life: Life,
+    pub life: LinkIncarnation,
     /// The receiver's incarnation as known to the sender, or zero if unknown.
-    pub heard: Life,
+    pub heard: LinkIncarnation,
     /// The frame number within the sender's incarnation, starting at 1.
     pub sequence: u64,
     /// The priority class whose credit the frame consumes.
-    pub lane: Lane,
-    pub kind: Kind,
+    pub lane: LinkPriority,
+    pub kind: FrameKind,
     /// The method or fault code.
     pub code: u8,
     /// The call number, unique within the caller's incarnation.
@@ -200,7 +200,7 @@ pub struct Header {
     pub received: [u64; 2],
 }
 
-impl Header {
+impl FrameHeader {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         versioned::encode(VERSION, self).into()
@@ -214,7 +214,7 @@ impl Header {
     pub(super) fn check(&self, payload: usize) -> Result<(), LinkError> {
         let length = self.length as usize;
         let (fragment, fragments) = (self.fragment as usize, self.fragments as usize);
-        let expected = fragments_of(length);
+        let expected = fragment_count(length);
         let start = fragment.saturating_mul(FRAME_BYTES_MAX);
         let sound = length <= MESSAGE_BYTES_MAX
             && fragments == expected
@@ -234,7 +234,7 @@ impl Header {
 }
 
 /// Returns the number of frames for a message of `length` bytes. An empty message takes one.
-pub(super) const fn fragments_of(length: usize) -> usize {
+pub(super) const fn fragment_count(length: usize) -> usize {
     if length == 0 { 1 } else { length.div_ceil(FRAME_BYTES_MAX) }
 }
 
@@ -277,7 +277,7 @@ impl Heartbeat {
         let heartbeat: Self = rmp_serde::from_slice(bytes)?;
         let hello = heartbeat.hello.as_ref().map_or(0, |hello| hello.len());
         if hello > HELLO_BYTES_MAX || heartbeat.refusal.len() > REFUSAL_BYTES_MAX {
-            return Err(LinkError::Heartbeat { hello, refusal: heartbeat.refusal.len() });
+            return Err(LinkError::HeartbeatTooLarge { hello, refusal: heartbeat.refusal.len() });
         }
         Ok(heartbeat)
     }
@@ -288,16 +288,16 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn header() -> impl Strategy<Value = Header> {
+    fn header() -> impl Strategy<Value = FrameHeader> {
         let numbers = prop::array::uniform12(any::<u64>());
-        (numbers, any::<[u32; 3]>(), any::<u8>(), 0u8..2, 0u8..6).prop_map(|(n, f, code, lane, kind)| Header {
+        (numbers, any::<[u32; 3]>(), any::<u8>(), 0u8..2, 0u8..6).prop_map(|(n, f, code, priority, kind)| FrameHeader {
             from: NodeId(n[0]),
             to: NodeId(n[1]),
-            life: Life { boot: Boot(n[2]), incarnation: n[3] },
-            heard: Life { boot: Boot(n[4]), incarnation: n[5] },
+            life: LinkIncarnation { boot: BootId(n[2]), incarnation: n[3] },
+            heard: LinkIncarnation { boot: BootId(n[4]), incarnation: n[5] },
             sequence: n[6],
-            lane: Lane::try_from(lane).unwrap(),
-            kind: Kind::try_from(kind).unwrap(),
+            lane: LinkPriority::try_from(priority).unwrap(),
+            kind: FrameKind::try_from(kind).unwrap(),
             code,
             call: n[7],
             message: n[8],
@@ -314,7 +314,7 @@ mod tests {
 
         #[test]
         fn a_header_round_trips(header in header()) {
-            prop_assert_eq!(Header::decode(&header.encode()).unwrap(), header);
+            prop_assert_eq!(FrameHeader::decode(&header.encode()).unwrap(), header);
         }
 
         #[test]
@@ -328,7 +328,7 @@ mod tests {
         #[test]
         fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200), version in any::<bool>()) {
             let bytes = if version { [&[VERSION], bytes.as_slice()].concat() } else { bytes };
-            if let Ok(header) = Header::decode(&bytes) {
+            if let Ok(header) = FrameHeader::decode(&bytes) {
                 let _ = header.check(bytes.len());
             }
             let _ = Heartbeat::decode(&bytes);
@@ -339,7 +339,7 @@ mod tests {
             let mut bytes = header.encode().to_vec();
             let at = at % bytes.len();
             if cut { bytes.truncate(at) } else { bytes[at] ^= flip }
-            if let Ok(header) = Header::decode(&bytes) {
+            if let Ok(header) = FrameHeader::decode(&bytes) {
                 let _ = header.check(0);
             }
         }
@@ -347,6 +347,6 @@ mod tests {
 
     #[test]
     fn an_unsupported_version_is_reported() {
-        assert!(matches!(Header::decode(&[9, 1, 2]), Err(LinkError::Version { found: 9 })));
+        assert!(matches!(FrameHeader::decode(&[9, 1, 2]), Err(LinkError::Version { found: 9 })));
     }
 }

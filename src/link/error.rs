@@ -2,8 +2,8 @@
 
 use thiserror::Error;
 
-use super::envelope::{Life, VERSION};
-use crate::class::Class;
+use super::envelope::{LinkIncarnation, VERSION};
+use crate::class::ErrorClass;
 use crate::id::NodeId;
 use crate::versioned::VersionedError;
 
@@ -21,7 +21,7 @@ pub enum LinkError {
     Decode(#[from] rmp_serde::decode::Error),
     /// An unknown enum discriminant.
     #[error("unknown {of} code {found}")]
-    Code {
+    UnknownCode {
         /// The name of the enum.
         of: &'static str,
         found: u8,
@@ -30,47 +30,47 @@ pub enum LinkError {
     #[error("received a misaddressed frame from node {from} to node {to}")]
     Misaddressed { from: NodeId, to: NodeId },
     /// The frame belongs to an earlier incarnation of either end.
-    #[error("received a frame for an earlier link incarnation ({life:?})")]
-    Stale { life: Life },
+    #[error("received a frame for an earlier link incarnation ({incarnation:?})")]
+    Stale { incarnation: LinkIncarnation },
     /// The frame is a duplicate, or too old to tell.
     #[error("frame {sequence} is a duplicate or too old")]
-    Repeated { sequence: u64 },
+    Duplicate { sequence: u64 },
     /// The fragment fields are inconsistent or exceed the limits.
     #[error("fragment {fragment} of {fragments} with {payload} bytes does not fit a message of {length} bytes")]
     Fragment { fragment: u32, fragments: u32, length: u32, payload: usize },
     /// An earlier fragment of the message is missing.
     #[error("message {message} lost a fragment and is discarded")]
-    Torn { message: u64 },
+    MissingFragment { message: u64 },
     #[error("a batch of Raft messages is truncated at byte {at} of {length}")]
-    Batch {
+    TruncatedBatch {
         /// The end of the last complete message.
         at: usize,
         length: usize,
     },
     #[error("a heartbeat is too large: its hello has {hello} bytes and its rejection reason {refusal}")]
-    Heartbeat { hello: usize, refusal: usize },
+    HeartbeatTooLarge { hello: usize, refusal: usize },
     #[error("the peer acknowledged {received} bytes, but only {sent} were sent")]
-    Credit { received: u64, sent: u64 },
+    InvalidCredit { received: u64, sent: u64 },
     /// A frame other than a heartbeat arrived before the peer's hello was accepted.
     #[error("received a frame before the peer's hello was accepted")]
-    Unwelcome,
+    NotAccepted,
 }
 
 impl LinkError {
     /// Returns the error class. Resending a rejected frame is up to the layer above.
     #[must_use]
-    pub const fn class(&self) -> Class {
+    pub const fn class(&self) -> ErrorClass {
         match self {
             Self::Empty
             | Self::Decode(_)
-            | Self::Code { .. }
+            | Self::UnknownCode { .. }
             | Self::Misaddressed { .. }
             | Self::Fragment { .. }
-            | Self::Batch { .. }
-            | Self::Heartbeat { .. }
-            | Self::Credit { .. }
-            | Self::Version { .. } => Class::Refuse,
-            Self::Stale { .. } | Self::Repeated { .. } | Self::Torn { .. } | Self::Unwelcome => Class::Retry,
+            | Self::TruncatedBatch { .. }
+            | Self::HeartbeatTooLarge { .. }
+            | Self::InvalidCredit { .. }
+            | Self::Version { .. } => ErrorClass::Refuse,
+            Self::Stale { .. } | Self::Duplicate { .. } | Self::MissingFragment { .. } | Self::NotAccepted => ErrorClass::Retry,
         }
     }
 }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::envelope::{Fault, Header, Life, Method};
+use super::envelope::{Fault, FrameHeader, LinkIncarnation, Method};
 use super::error::LinkError;
-use crate::id::{Boot, ShardId};
+use crate::id::{BootId, ShardId};
 
 /// An input to a link.
 #[derive(Debug)]
@@ -16,17 +16,17 @@ pub enum Event {
     /// The transport opened a new connection. Data in flight on the previous one is lost.
     Opened,
     /// The connection closed and the peer's address refuses new ones, so its process has exited.
-    Gone,
+    PeerExited,
     /// Sets this node's hello.
     Hello(Bytes),
-    /// The result of `Effect::Judge`.
-    Judged {
+    /// The result of `Effect::ValidateHello`.
+    HelloValidated {
         /// The peer incarnation whose hello was validated.
-        life: Life,
+        incarnation: LinkIncarnation,
         verdict: Result<(), String>,
     },
     /// A frame arrived.
-    Frame { header: Header, payload: Bytes },
+    Frame { header: FrameHeader, payload: Bytes },
     /// Queues a Raft message until the next `Flush`.
     Raft {
         shard: ShardId,
@@ -44,13 +44,13 @@ pub enum Event {
         deadline: Duration,
     },
     /// Queues the response to an `Effect::Request` until the next `Flush`.
-    Answer {
+    Response {
         /// The caller's incarnation.
-        life: Life,
+        incarnation: LinkIncarnation,
         call: u64,
         outcome: Result<Bytes, Fault>,
     },
-    /// Sends a heartbeat immediately. [`Link::sign_of_life`] shows when the peer has echoed it.
+    /// Sends a heartbeat immediately. [`Link::last_acknowledged_heartbeat`] shows when the peer has echoed it.
     Probe,
     /// Sends as much queued data as the credit allows.
     Flush,
@@ -61,20 +61,20 @@ pub enum Event {
 pub enum Effect {
     /// Send a frame.
     Send { header: Bytes, payload: Bytes },
-    /// Validate the peer's hello, then send `Event::Judged`.
-    Judge { life: Life, hello: Bytes },
+    /// Validate the peer's hello, then send `Event::HelloValidated`.
+    ValidateHello { incarnation: LinkIncarnation, hello: Bytes },
     /// Raft messages arrived.
     Raft(Vec<(ShardId, Bytes)>),
-    /// Handle the peer's call, then send `Event::Answer`.
-    Request { life: Life, call: u64, method: Method, body: Bytes },
+    /// Handle the peer's call, then send `Event::Response`.
+    Request { incarnation: LinkIncarnation, call: u64, method: Method, body: Bytes },
     /// An outgoing call completed.
-    Answered { call: u64, outcome: Result<Bytes, CallFailure> },
+    CallCompleted { call: u64, outcome: Result<Bytes, CallFailure> },
     /// The link state changed.
-    Changed(State),
+    Changed(LinkState),
     /// The peer's process restarted.
-    Restarted(Boot),
+    Restarted(BootId),
     /// The first stage of failure detection: the peer has exited, restarted or been briefly silent, so it may no longer lead any group.
-    Doubted,
+    PeerUnresponsive,
     /// The peer has been silent for too long. Close the connection so that a new one can be opened.
     Reconnect,
     /// A Raft message was dropped because the queue is full or the peer is not connected.
@@ -100,7 +100,7 @@ pub enum CallFailure {
 
 /// The connection state of a link.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum State {
+pub enum LinkState {
     /// Nothing has been received yet, or the handshake is in progress.
     Connecting,
     /// Both ends accepted each other.
@@ -113,7 +113,7 @@ pub enum State {
 
 /// Counters since the link was started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counters {
+pub struct LinkCounters {
     pub frames_sent: u64,
     /// Payload bytes sent.
     pub bytes_sent: u64,
@@ -132,10 +132,10 @@ pub struct Counters {
 
 /// A snapshot of a link's state and statistics.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Report {
-    pub state: State,
+pub struct LinkStatus {
+    pub state: LinkState,
     /// The peer's incarnation, if known.
-    pub life: Option<Life>,
+    pub incarnation: Option<LinkIncarnation>,
     /// Bulk bytes that the peer has not acknowledged. At most `LINK_CREDIT_BYTES`.
     pub outstanding: u64,
     /// Bytes waiting for credit or for a flush.
@@ -144,5 +144,5 @@ pub struct Report {
     pub calls: usize,
     /// The last measured heartbeat round-trip time.
     pub round_trip: Option<Duration>,
-    pub counters: Counters,
+    pub counters: LinkCounters,
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::envelope::{Header, Kind, Lane};
+use super::envelope::{FrameHeader, FrameKind, LinkPriority};
 use super::error::LinkError;
 use crate::id::ShardId;
 use crate::mutant;
@@ -12,7 +12,7 @@ const WINDOW: u64 = 128;
 
 /// A partially reassembled message.
 #[derive(Debug)]
-struct Partial {
+struct PartialMessage {
     message: u64,
     next: u32,
     buffer: Vec<u8>,
@@ -30,16 +30,16 @@ pub(super) struct Incoming {
     /// The bytes received in each priority class, by the sender's count.
     pub(super) received: [u64; 2],
     /// The bytes sent according to the previous heartbeat.
-    promised: [u64; 2],
-    /// The sequence number of the previous heartbeat. `judged` is that of the one before it.
+    previous_sent: [u64; 2],
+    /// The sequence number of the previous heartbeat. `checked_through` is that of the one before it.
     heartbeat: u64,
-    judged: u64,
+    checked_through: u64,
     /// The number of frames received between those two heartbeats, and after the later one. Older frames were already declared lost, and
     /// counting them would hide a later loss.
-    came: [u64; 2],
+    arrived: [u64; 2],
     /// Some frame up to this sequence number was lost: it had not arrived by the second heartbeat sent after it.
     pub(super) missed: u64,
-    partials: [Option<Partial>; 2],
+    partials: [Option<PartialMessage>; 2],
     /// Bytes that the sender charged but that never arrived.
     pub(super) lost: u64,
     /// Messages that lost a fragment.
@@ -52,11 +52,11 @@ impl Incoming {
         if self.highest == 0 {
             // Frames sent before the first one received do not count as lost.
             self.heartbeat = sequence.saturating_sub(1);
-            self.judged = self.heartbeat;
+            self.checked_through = self.heartbeat;
         }
         self.admit_once(sequence)?;
-        if sequence > self.judged {
-            self.came[usize::from(sequence > self.heartbeat)] += 1;
+        if sequence > self.checked_through {
+            self.arrived[usize::from(sequence > self.heartbeat)] += 1;
         }
         Ok(())
     }
@@ -71,16 +71,16 @@ impl Incoming {
         }
         let behind = self.highest - sequence;
         if behind >= WINDOW || self.seen & (1 << behind) != 0 {
-            return Err(LinkError::Repeated { sequence });
+            return Err(LinkError::Duplicate { sequence });
         }
         self.seen |= 1 << behind;
         Ok(())
     }
 
     /// Advances the received count of a priority class to the frame's sent count, which also covers frames that it overtook.
-    pub(super) fn count(&mut self, lane: Lane, sent: [u64; 2]) {
-        let lane = lane as usize;
-        self.received[lane] = self.received[lane].max(sent[lane]);
+    pub(super) fn count(&mut self, priority: LinkPriority, sent: [u64; 2]) {
+        let priority = priority as usize;
+        self.received[priority] = self.received[priority].max(sent[priority]);
     }
 
     /// Detects losses and restores their credit. Anything sent before the previous heartbeat that has not arrived counts as lost.
@@ -88,20 +88,20 @@ impl Incoming {
         if sequence <= self.heartbeat {
             return;
         }
-        if self.heartbeat - self.judged > self.came[0] {
+        if self.heartbeat - self.checked_through > self.arrived[0] {
             self.missed = self.heartbeat;
         }
         let overtaking = self.overtaking(sequence);
-        self.came = [self.came[1].saturating_sub(overtaking), overtaking];
-        self.judged = self.heartbeat;
-        for lane in 0..2 {
-            let promised = if mutant!(CreditNotReturned) { 0 } else { self.promised[lane] };
-            let lost = promised.saturating_sub(self.received[lane]);
+        self.arrived = [self.arrived[1].saturating_sub(overtaking), overtaking];
+        self.checked_through = self.heartbeat;
+        for priority in 0..2 {
+            let previous_sent = if mutant!(CreditNotReturned) { 0 } else { self.previous_sent[priority] };
+            let lost = previous_sent.saturating_sub(self.received[priority]);
             self.lost += lost;
-            self.received[lane] += lost;
+            self.received[priority] += lost;
         }
         self.heartbeat = sequence;
-        self.promised = sent;
+        self.previous_sent = sent;
     }
 
     /// Returns the number of received frames that were sent after `sequence`.
@@ -112,20 +112,20 @@ impl Incoming {
     }
 
     /// Adds a fragment, and returns the message once it is complete.
-    pub(super) fn assemble(&mut self, header: &Header, payload: Bytes) -> Result<Option<Bytes>, LinkError> {
+    pub(super) fn assemble(&mut self, header: &FrameHeader, payload: Bytes) -> Result<Option<Bytes>, LinkError> {
         header.check(payload.len())?;
         if header.fragments == 1 {
             return Ok(Some(payload));
         }
-        let stream = usize::from(header.kind != Kind::Raft);
+        let stream = usize::from(header.kind != FrameKind::Raft);
         if header.fragment == 0 {
             let mut buffer = Vec::with_capacity(header.length as usize);
             buffer.extend_from_slice(&payload);
-            let replaced = self.partials[stream].replace(Partial { message: header.message, next: 1, buffer });
+            let replaced = self.partials[stream].replace(PartialMessage { message: header.message, next: 1, buffer });
             self.torn += u64::from(replaced.is_some());
             return Ok(None);
         }
-        let torn = LinkError::Torn { message: header.message };
+        let torn = LinkError::MissingFragment { message: header.message };
         let Some(mut partial) = self.partials[stream].take_if(|partial| partial.message == header.message) else {
             return Err(torn);
         };
@@ -155,12 +155,12 @@ pub(super) fn split_batch(batch: &Bytes) -> Result<Vec<(ShardId, Bytes)>, LinkEr
     let mut messages = Vec::new();
     let mut at = 0;
     while at < batch.len() {
-        let broken = LinkError::Batch { at, length: batch.len() };
-        let Some((head, rest)) = batch[at..].split_first_chunk::<8>() else {
+        let broken = LinkError::TruncatedBatch { at, length: batch.len() };
+        let Some((prefix, rest)) = batch[at..].split_first_chunk::<8>() else {
             return Err(broken);
         };
-        let shard = u32::from_le_bytes([head[0], head[1], head[2], head[3]]);
-        let length = u32::from_le_bytes([head[4], head[5], head[6], head[7]]) as usize;
+        let shard = u32::from_le_bytes([prefix[0], prefix[1], prefix[2], prefix[3]]);
+        let length = u32::from_le_bytes([prefix[4], prefix[5], prefix[6], prefix[7]]) as usize;
         if length > rest.len() {
             return Err(broken);
         }

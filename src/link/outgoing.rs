@@ -8,11 +8,11 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::envelope::{Kind, Lane, fragments_of};
+use super::envelope::{FrameKind, LinkPriority, fragment_count};
 use super::error::LinkError;
 use crate::id::ShardId;
 use crate::limits::{
-    FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES, LINK_CONTROL_QUEUE_MAX, LINK_LETTERS_MAX, LINK_QUEUE_BYTES_MAX,
+    FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES, LINK_CONTROL_QUEUE_MAX, LINK_CALL_QUEUE_MAX, LINK_QUEUE_BYTES_MAX,
 };
 
 /// The size of the shard id and length that precede each Raft message in a batch.
@@ -20,9 +20,9 @@ pub(super) const RAFT_PREFIX_BYTES: usize = 8;
 
 /// An outgoing frame, without the header fields that the link fills in.
 #[derive(Debug)]
-pub(super) struct Cut {
-    pub(super) lane: Lane,
-    pub(super) kind: Kind,
+pub(super) struct OutgoingFrame {
+    pub(super) priority: LinkPriority,
+    pub(super) kind: FrameKind,
     pub(super) code: u8,
     pub(super) call: u64,
     pub(super) message: u64,
@@ -34,8 +34,8 @@ pub(super) struct Cut {
 
 /// A request, response or fault.
 #[derive(Debug)]
-pub(super) struct Letter {
-    pub(super) kind: Kind,
+pub(super) struct CallMessage {
+    pub(super) kind: FrameKind,
     pub(super) code: u8,
     pub(super) call: u64,
     pub(super) body: Bytes,
@@ -55,12 +55,12 @@ pub(super) struct Outgoing {
     pub(super) credit_bytes: u64,
     control: VecDeque<(ShardId, Bytes)>,
     control_bytes: usize,
-    raft: VecDeque<(ShardId, Bytes)>,
+    push_raft: VecDeque<(ShardId, Bytes)>,
     raft_progress: Option<Progress>,
-    letters: VecDeque<Letter>,
-    letter_progress: Option<Progress>,
+    call_messages: VecDeque<CallMessage>,
+    call_progress: Option<Progress>,
     bulk_bytes: usize,
-    letters_next: bool,
+    calls_next: bool,
     messages: u64,
     /// The total bytes charged to each priority class. `acknowledged` is how many the peer has received.
     pub(super) sent: [u64; 2],
@@ -73,7 +73,7 @@ impl Outgoing {
     }
 
     /// Queues a Raft message, or drops it and returns `false` if the queue is full. A message larger than one frame is always sent as bulk.
-    pub(super) fn raft(&mut self, shard: ShardId, message: Bytes, control: bool) -> bool {
+    pub(super) fn push_raft(&mut self, shard: ShardId, message: Bytes, control: bool) -> bool {
         let bytes = RAFT_PREFIX_BYTES + message.len();
         if control && bytes <= FRAME_BYTES_MAX {
             if self.control.len() >= LINK_CONTROL_QUEUE_MAX || self.control_bytes + bytes > LINK_QUEUE_BYTES_MAX {
@@ -87,16 +87,16 @@ impl Outgoing {
             return false;
         }
         self.bulk_bytes += bytes;
-        self.raft.push_back((shard, message));
+        self.push_raft.push_back((shard, message));
         true
     }
 
     /// Queues a request, response or fault. Returns `false` if the queue is full. Faults are limited by count instead of bytes, so a fault
     /// still fits when its response did not.
-    pub(super) fn letter(&mut self, letter: Letter) -> bool {
-        let bytes = FRAME_OVERHEAD_BYTES + letter.body.len();
-        let full = if letter.kind == Kind::Fault {
-            self.letters.len() >= LINK_LETTERS_MAX
+    pub(super) fn push_call_message(&mut self, character: CallMessage) -> bool {
+        let bytes = FRAME_OVERHEAD_BYTES + character.body.len();
+        let full = if character.kind == FrameKind::Fault {
+            self.call_messages.len() >= LINK_CALL_QUEUE_MAX
         } else {
             self.bulk_bytes + bytes > LINK_QUEUE_BYTES_MAX
         };
@@ -104,32 +104,32 @@ impl Outgoing {
             return false;
         }
         self.bulk_bytes += bytes;
-        self.letters.push_back(letter);
+        self.call_messages.push_back(character);
         true
     }
 
     /// Removes a request from the queue. Returns `false` if any part of it has been sent.
-    pub(super) fn take_back(&mut self, call: u64) -> bool {
-        let begun = usize::from(self.letter_progress.is_some());
-        let mut letters = self.letters.iter().enumerate().skip(begun);
-        let Some((at, _)) = letters.find(|(_, letter)| letter.kind == Kind::Request && letter.call == call) else {
+    pub(super) fn cancel_unsent(&mut self, call: u64) -> bool {
+        let begun = usize::from(self.call_progress.is_some());
+        let mut characters = self.call_messages.iter().enumerate().skip(begun);
+        let Some((at, _)) = characters.find(|(_, character)| character.kind == FrameKind::Request && character.call == call) else {
             return false;
         };
-        let letter = self.letters.remove(at).expect("the index was just found");
-        self.bulk_bytes -= FRAME_OVERHEAD_BYTES + letter.body.len();
+        let character = self.call_messages.remove(at).expect("the index was just found");
+        self.bulk_bytes -= FRAME_OVERHEAD_BYTES + character.body.len();
         true
     }
 
     /// Clears the queues. Returns the number of dropped Raft messages, and the calls whose request was entirely unsent.
     pub(super) fn clear(&mut self) -> (u64, Vec<u64>) {
-        let dropped = self.control.len() + self.raft.len();
-        let begun = usize::from(self.letter_progress.is_some());
-        let requests = self.letters.iter().skip(begun).filter(|letter| letter.kind == Kind::Request);
-        let unsent = requests.map(|letter| letter.call).collect();
+        let dropped = self.control.len() + self.push_raft.len();
+        let begun = usize::from(self.call_progress.is_some());
+        let requests = self.call_messages.iter().skip(begun).filter(|character| character.kind == FrameKind::Request);
+        let unsent = requests.map(|character| character.call).collect();
         self.control.clear();
-        self.raft.clear();
-        self.letters.clear();
-        (self.raft_progress, self.letter_progress) = (None, None);
+        self.push_raft.clear();
+        self.call_messages.clear();
+        (self.raft_progress, self.call_progress) = (None, None);
         (self.control_bytes, self.bulk_bytes) = (0, 0);
         (dropped as u64, unsent)
     }
@@ -138,7 +138,7 @@ impl Outgoing {
     pub(super) fn acknowledge(&mut self, received: [u64; 2]) -> Result<(), LinkError> {
         for (&received, &sent) in received.iter().zip(&self.sent) {
             if received > sent {
-                return Err(LinkError::Credit { received, sent });
+                return Err(LinkError::InvalidCredit { received, sent });
             }
         }
         for (acknowledged, received) in self.acknowledged.iter_mut().zip(received) {
@@ -148,13 +148,13 @@ impl Outgoing {
     }
 
     /// Treats everything sent so far as acknowledged, after the peer or the connection has changed.
-    pub(super) fn forgive(&mut self) {
+    pub(super) fn reset_credit(&mut self) {
         self.acknowledged = self.sent;
     }
 
     /// Returns the bytes in flight in a priority class.
-    pub(super) const fn outstanding(&self, lane: Lane) -> u64 {
-        self.sent[lane as usize] - self.acknowledged[lane as usize]
+    pub(super) const fn outstanding(&self, priority: LinkPriority) -> u64 {
+        self.sent[priority as usize] - self.acknowledged[priority as usize]
     }
 
     /// Returns the queued bytes.
@@ -164,72 +164,72 @@ impl Outgoing {
 
     /// Returns the next frame that has credit, control frames first. The two bulk streams alternate. A stream that is waiting for credit is
     /// not skipped, so the other's small frames cannot starve it.
-    pub(super) fn next(&mut self) -> Option<Cut> {
-        if let Some(cut) = self.next_control() {
-            return Some(cut);
+    pub(super) fn next(&mut self) -> Option<OutgoingFrame> {
+        if let Some(frame) = self.next_control() {
+            return Some(frame);
         }
-        let letters = !self.letters.is_empty() && (self.letters_next || self.raft.is_empty());
-        let cut = if letters { self.next_letter() } else { self.next_raft() };
-        if cut.is_some() {
-            self.letters_next = !letters;
+        let characters = !self.call_messages.is_empty() && (self.calls_next || self.push_raft.is_empty());
+        let frame = if characters { self.next_call_frame() } else { self.next_raft() };
+        if frame.is_some() {
+            self.calls_next = !characters;
         }
-        cut
+        frame
     }
 
-    fn pay(&mut self, lane: Lane, payload: usize) -> bool {
+    fn try_charge(&mut self, priority: LinkPriority, payload: usize) -> bool {
         let charge = (payload + FRAME_OVERHEAD_BYTES) as u64;
-        if self.outstanding(lane) + charge > self.credit_bytes {
+        if self.outstanding(priority) + charge > self.credit_bytes {
             return false;
         }
-        self.sent[lane as usize] += charge;
+        self.sent[priority as usize] += charge;
         true
     }
 
-    fn number(&mut self) -> u64 {
+    fn next_message_number(&mut self) -> u64 {
         self.messages += 1;
         self.messages
     }
 
-    fn next_control(&mut self) -> Option<Cut> {
+    fn next_control(&mut self) -> Option<OutgoingFrame> {
         let (count, bytes) = fitting(&self.control);
-        if count == 0 || !self.pay(Lane::Control, bytes) {
+        if count == 0 || !self.try_charge(LinkPriority::Control, bytes) {
             return None;
         }
         self.control_bytes -= bytes;
-        let payload = pack(&mut self.control, count, bytes);
-        Some(self.whole_batch(Lane::Control, payload))
+        let payload = encode_batch(&mut self.control, count, bytes);
+        Some(self.whole_batch(LinkPriority::Control, payload))
     }
 
-    fn next_raft(&mut self) -> Option<Cut> {
-        let (count, bytes) = fitting(&self.raft);
-        if count == 0 && self.raft.is_empty() {
+    fn next_raft(&mut self) -> Option<OutgoingFrame> {
+        let (count, bytes) = fitting(&self.push_raft);
+        if count == 0 && self.push_raft.is_empty() {
             return None;
         }
         if count == 0 {
             return self.raft_fragment();
         }
-        if !self.pay(Lane::Bulk, bytes) {
+        if !self.try_charge(LinkPriority::Bulk, bytes) {
             return None;
         }
         self.bulk_bytes -= bytes;
-        let payload = pack(&mut self.raft, count, bytes);
-        Some(self.whole_batch(Lane::Bulk, payload))
+        let payload = encode_batch(&mut self.push_raft, count, bytes);
+        Some(self.whole_batch(LinkPriority::Bulk, payload))
     }
 
-    fn whole_batch(&mut self, lane: Lane, payload: Bytes) -> Cut {
+    fn whole_batch(&mut self, priority: LinkPriority, payload: Bytes) -> OutgoingFrame {
         let length = u32::try_from(payload.len()).expect("a batch fits in a frame");
-        let message = self.number();
-        Cut { lane, kind: Kind::Raft, code: 0, call: 0, message, fragment: 0, fragments: 1, length, payload }
+        let message = self.next_message_number();
+        OutgoingFrame { priority, kind: FrameKind::Raft, code: 0, call: 0, message, fragment: 0, fragments: 1, length, payload }
     }
 
     /// Returns the next fragment of a Raft message that is larger than a frame.
-    fn raft_fragment(&mut self) -> Option<Cut> {
-        let (shard, message) = self.raft.front()?.clone();
+    fn raft_fragment(&mut self) -> Option<OutgoingFrame> {
+        let (shard, message) = self.push_raft.front()?.clone();
         let length = RAFT_PREFIX_BYTES + message.len();
         let fragment = self.raft_progress.map_or(0, |progress| progress.fragment);
         let from = fragment as usize * FRAME_BYTES_MAX;
         let through = (from + FRAME_BYTES_MAX).min(length);
-        if !self.pay(Lane::Bulk, through - from) {
+        if !self.try_charge(LinkPriority::Bulk, through - from) {
             return None;
         }
         let payload = if fragment == 0 {
@@ -240,39 +240,39 @@ impl Outgoing {
         } else {
             message.slice(from - RAFT_PREFIX_BYTES..through - RAFT_PREFIX_BYTES)
         };
-        let number = self.raft_progress.map_or_else(|| self.number(), |progress| progress.message);
-        let fragments = u32::try_from(fragments_of(length)).expect("the message size is limited");
+        let number = self.raft_progress.map_or_else(|| self.next_message_number(), |progress| progress.message);
+        let fragments = u32::try_from(fragment_count(length)).expect("the message size is limited");
         self.raft_progress = Some(Progress { message: number, fragment: fragment + 1 });
         if fragment + 1 == fragments {
             self.raft_progress = None;
-            self.raft.pop_front();
+            self.push_raft.pop_front();
             self.bulk_bytes -= length;
         }
         let length = u32::try_from(length).expect("the message size is limited");
-        let (lane, kind) = (Lane::Bulk, Kind::Raft);
-        Some(Cut { lane, kind, code: 0, call: 0, message: number, fragment, fragments, length, payload })
+        let (priority, kind) = (LinkPriority::Bulk, FrameKind::Raft);
+        Some(OutgoingFrame { priority, kind, code: 0, call: 0, message: number, fragment, fragments, length, payload })
     }
 
-    fn next_letter(&mut self) -> Option<Cut> {
-        let letter = self.letters.front()?;
-        let (kind, code, call, body) = (letter.kind, letter.code, letter.call, letter.body.clone());
-        let fragment = self.letter_progress.map_or(0, |progress| progress.fragment);
+    fn next_call_frame(&mut self) -> Option<OutgoingFrame> {
+        let character = self.call_messages.front()?;
+        let (kind, code, call, body) = (character.kind, character.code, character.call, character.body.clone());
+        let fragment = self.call_progress.map_or(0, |progress| progress.fragment);
         let from = fragment as usize * FRAME_BYTES_MAX;
         let through = (from + FRAME_BYTES_MAX).min(body.len());
-        if !self.pay(Lane::Bulk, through - from) {
+        if !self.try_charge(LinkPriority::Bulk, through - from) {
             return None;
         }
-        let message = self.letter_progress.map_or_else(|| self.number(), |progress| progress.message);
-        let fragments = u32::try_from(fragments_of(body.len())).expect("the message size is limited");
+        let message = self.call_progress.map_or_else(|| self.next_message_number(), |progress| progress.message);
+        let fragments = u32::try_from(fragment_count(body.len())).expect("the message size is limited");
         let length = u32::try_from(body.len()).expect("the message size is limited");
-        self.letter_progress = Some(Progress { message, fragment: fragment + 1 });
+        self.call_progress = Some(Progress { message, fragment: fragment + 1 });
         if fragment + 1 == fragments {
-            self.letter_progress = None;
-            self.letters.pop_front();
+            self.call_progress = None;
+            self.call_messages.pop_front();
             self.bulk_bytes -= FRAME_OVERHEAD_BYTES + body.len();
         }
         let payload = if fragments == 1 { body } else { body.slice(from..through) };
-        Some(Cut { lane: Lane::Bulk, kind, code, call, message, fragment, fragments, length, payload })
+        Some(OutgoingFrame { priority: LinkPriority::Bulk, kind, code, call, message, fragment, fragments, length, payload })
     }
 }
 
@@ -289,7 +289,7 @@ fn fitting(queue: &VecDeque<(ShardId, Bytes)>) -> (usize, usize) {
     (count, bytes)
 }
 
-fn pack(queue: &mut VecDeque<(ShardId, Bytes)>, count: usize, bytes: usize) -> Bytes {
+fn encode_batch(queue: &mut VecDeque<(ShardId, Bytes)>, count: usize, bytes: usize) -> Bytes {
     let mut payload = Vec::with_capacity(bytes);
     for (shard, message) in queue.drain(..count) {
         prefix(&mut payload, shard, &message);

@@ -9,13 +9,13 @@ mod rebalance;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use millpond_base::class::Class;
+use millpond_base::class::ErrorClass;
 use millpond_base::id::{Epoch, NodeId, ReplicaId, ShardId};
 use millpond_base::limits;
 use serde::{Deserialize, Serialize};
 
-pub use moves::{MemberState, Move, MoveId, MoveReason, Seat, Wish};
-pub use plan::{Desired, NodeView, Observed, ShardView, plan_moves};
+pub use moves::{MemberState, Move, MoveId, MoveReason, ReplicaLocation, ProposedMove};
+pub use plan::{DesiredState, NodeView, ObservedState, ShardView, plan_moves};
 
 /// The voting replicas of one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,21 +39,21 @@ pub struct ShardMap {
 pub enum PlacementError {
     /// There are no shards, or more than `SHARDS_MAX`.
     #[error("the shard count {shards} is not between 1 and {}", limits::SHARDS_MAX)]
-    Shards { shards: usize },
+    ShardCount { shards: usize },
     /// Shards are not numbered from 0 in order.
     #[error("{shard} is out of order in the shard map")]
     OutOfOrder { shard: ShardId },
     #[error("{shard} has no replica")]
-    Nowhere { shard: ShardId },
+    NoReplicas { shard: ShardId },
     /// A node or replica id is zero, or a replica id is used twice.
     #[error("{shard} has replica {replica} on node {node}, but an id is zero or the replica id is already used")]
-    Id { shard: ShardId, node: NodeId, replica: ReplicaId },
+    InvalidId { shard: ShardId, node: NodeId, replica: ReplicaId },
 }
 
 impl PlacementError {
-    pub fn class(&self) -> Class {
+    pub fn class(&self) -> ErrorClass {
         match self {
-            Self::Shards { .. } | Self::OutOfOrder { .. } | Self::Nowhere { .. } | Self::Id { .. } => Class::Refuse,
+            Self::ShardCount { .. } | Self::OutOfOrder { .. } | Self::NoReplicas { .. } | Self::InvalidId { .. } => ErrorClass::Refuse,
         }
     }
 }
@@ -73,20 +73,20 @@ impl ShardMap {
     /// First, each shard picks its node with the fewest leaderships so far, breaking ties by lowest id. Then overloaded nodes shed
     /// leaderships along chains of transfers (augmenting paths).
     pub fn preferred_leaders(&self, without: &BTreeSet<NodeId>) -> BTreeMap<ShardId, NodeId> {
-        let nodes = self.shards.iter().flat_map(|placement| able(placement, without));
+        let nodes = self.shards.iter().flat_map(|placement| leader_candidates(placement, without));
         let mut leads: BTreeMap<NodeId, usize> = nodes.map(|node| (*node, 0)).collect();
         let mut preferred = BTreeMap::new();
         for placement in &self.shards {
-            if let Some(node) = able(placement, without).min_by_key(|node| leads[node]) {
+            if let Some(node) = leader_candidates(placement, without).min_by_key(|node| leads[node]) {
                 *leads.entry(*node).or_default() += 1;
                 preferred.insert(placement.shard, *node);
             }
         }
         // Each round makes the counts more even, so the number of shards bounds the rounds.
         for _ in 0..self.shards.len() {
-            let uneven = leads.keys().find_map(|from| self.chain(*from, &leads, &preferred));
+            let uneven = leads.keys().find_map(|from| self.transfer_chain(*from, &leads, &preferred));
             let Some(chain) = uneven else { break };
-            for Transfer { shard, from, to } in chain {
+            for LeaderTransfer { shard, from, to } in chain {
                 preferred.insert(shard, to);
                 *leads.entry(from).or_default() -= 1;
                 *leads.entry(to).or_default() += 1;
@@ -96,17 +96,17 @@ impl ShardMap {
     }
 
     /// Finds the shortest chain of transfers from `from` to a node that leads at least two fewer shards.
-    fn chain(
+    fn transfer_chain(
         &self,
         from: NodeId,
         leads: &BTreeMap<NodeId, usize>,
         preferred: &BTreeMap<ShardId, NodeId>,
-    ) -> Option<Vec<Transfer>> {
-        let mut reached: BTreeMap<NodeId, Option<Transfer>> = BTreeMap::from([(from, None)]);
+    ) -> Option<Vec<LeaderTransfer>> {
+        let mut reached: BTreeMap<NodeId, Option<LeaderTransfer>> = BTreeMap::from([(from, None)]);
         let mut queue = VecDeque::from([from]);
         while let Some(node) = queue.pop_front() {
             if leads[&node] + 2 <= leads[&from] {
-                let mut chain: Vec<Transfer> = Vec::new();
+                let mut chain: Vec<LeaderTransfer> = Vec::new();
                 let mut at = node;
                 while let Some(step) = reached[&at] {
                     chain.push(step);
@@ -118,7 +118,7 @@ impl ShardMap {
             let passes = led.flat_map(|placement| placement.replicas.keys().map(|to| (placement.shard, *to)));
             for (shard, to) in passes.filter(|(_, to)| leads.contains_key(to)) {
                 if let Entry::Vacant(vacant) = reached.entry(to) {
-                    vacant.insert(Some(Transfer { shard, from: node, to }));
+                    vacant.insert(Some(LeaderTransfer { shard, from: node, to }));
                     queue.push_back(to);
                 }
             }
@@ -130,7 +130,7 @@ impl ShardMap {
     pub fn check(&self) -> Result<(), PlacementError> {
         let shards = self.shards.len();
         if shards == 0 || shards > limits::SHARDS_MAX as usize {
-            return Err(PlacementError::Shards { shards });
+            return Err(PlacementError::ShardCount { shards });
         }
         let mut taken = BTreeSet::new();
         for (placement, expected) in self.shards.iter().zip(0..) {
@@ -139,11 +139,11 @@ impl ShardMap {
                 return Err(PlacementError::OutOfOrder { shard });
             }
             if placement.replicas.is_empty() {
-                return Err(PlacementError::Nowhere { shard });
+                return Err(PlacementError::NoReplicas { shard });
             }
             for (&node, &replica) in &placement.replicas {
                 if node == NodeId(0) || replica == ReplicaId(0) || !taken.insert(replica) {
-                    return Err(PlacementError::Id { shard, node, replica });
+                    return Err(PlacementError::InvalidId { shard, node, replica });
                 }
             }
         }
@@ -158,17 +158,17 @@ impl ShardMap {
 }
 
 /// Returns the nodes that may lead a shard.
-fn able<'a>(placement: &'a Placement, without: &'a BTreeSet<NodeId>) -> impl Iterator<Item = &'a NodeId> {
+fn leader_candidates<'a>(placement: &'a Placement, without: &'a BTreeSet<NodeId>) -> impl Iterator<Item = &'a NodeId> {
     placement.replicas.keys().filter(|node| !without.contains(node))
 }
 
 /// An allocator of unique replica ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplicaIds {
+pub struct ReplicaIdAllocator {
     highest: ReplicaId,
 }
 
-impl ReplicaIds {
+impl ReplicaIdAllocator {
     /// Creates an allocator that continues after `highest`.
     pub fn after(highest: ReplicaId) -> Self {
         Self { highest }
@@ -180,31 +180,31 @@ impl ReplicaIds {
     }
 
     /// Allocates the next id.
-    pub fn draw(&mut self) -> ReplicaId {
+    pub fn allocate(&mut self) -> ReplicaId {
         self.highest = ReplicaId(self.highest.0.checked_add(1).expect("replica ids cannot overflow u64"));
         self.highest
     }
 }
 
-/// Places the shards of a new cluster round-robin, so that replica counts per node differ by at most one. Each shard gets `copies`
+/// Places the shards of a new cluster round-robin, so that replica counts per node differ by at most one. Each shard gets `replication_factor`
 /// replicas, or one per node if there are fewer nodes. The result has epoch 1.
 ///
 /// # Panics
 /// Panics if there are no nodes, shards or replicas, or more than the limits allow. The configuration is validated beforehand.
-pub fn plan_initial(nodes: &BTreeSet<NodeId>, shards: u32, copies: usize, ids: &mut ReplicaIds) -> ShardMap {
+pub fn plan_initial(nodes: &BTreeSet<NodeId>, shards: u32, replication_factor: usize, ids: &mut ReplicaIdAllocator) -> ShardMap {
     assert!(!nodes.is_empty() && nodes.len() <= limits::NODES_MAX && !nodes.contains(&NodeId(0)));
-    assert!((1..=limits::SHARDS_MAX).contains(&shards) && copies > 0);
+    assert!((1..=limits::SHARDS_MAX).contains(&shards) && replication_factor > 0);
     let mut deal = nodes.iter().copied().cycle();
-    let place = |shard| {
-        let hand = deal.by_ref().take(copies.min(nodes.len()));
-        Placement { shard: ShardId(shard), replicas: hand.map(|node| (node, ids.draw())).collect() }
+    let position = |shard| {
+        let hand = deal.by_ref().take(replication_factor.min(nodes.len()));
+        Placement { shard: ShardId(shard), replicas: hand.map(|node| (node, ids.allocate())).collect() }
     };
-    ShardMap { epoch: Epoch(1), shards: (0..shards).map(place).collect() }
+    ShardMap { epoch: Epoch(1), shards: (0..shards).map(position).collect() }
 }
 
 /// A planned leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Transfer {
+pub struct LeaderTransfer {
     pub shard: ShardId,
     pub from: NodeId,
     pub to: NodeId,
@@ -219,10 +219,10 @@ pub fn plan_leaders(
     observed: &BTreeMap<ShardId, NodeId>,
     ready: &BTreeSet<NodeId>,
     draining: &BTreeSet<NodeId>,
-) -> Vec<Transfer> {
+) -> Vec<LeaderTransfer> {
     let transfer = |(shard, to): (ShardId, NodeId)| {
         let from = *observed.get(&shard)?;
-        (from != to && ready.contains(&to)).then_some(Transfer { shard, from, to })
+        (from != to && ready.contains(&to)).then_some(LeaderTransfer { shard, from, to })
     };
     map.preferred_leaders(draining).into_iter().filter_map(transfer).take(limits::LEADER_TRANSFERS_MAX).collect()
 }

@@ -1,4 +1,4 @@
-//! Replica moves. A move adds a replica, removes one, or replaces one with another. A [`Wish`] is a move that the planner proposes, and a
+//! Replica moves. A move adds a replica, removes one, or replaces one with another. A [`ProposedMove`] is a move that the planner proposes, and a
 //! [`Move`] is one that the cluster has committed and is executing. This module does not execute moves.
 
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ impl fmt::Display for MoveId {
 
 /// A replica and the node that holds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Seat {
+pub struct ReplicaLocation {
     pub node: NodeId,
     pub replica: ReplicaId,
 }
@@ -84,51 +84,51 @@ pub struct Move {
     pub id: MoveId,
     pub shard: ShardId,
     /// The joining replica, or `None` for a pure removal.
-    pub add: Option<Seat>,
+    pub add: Option<ReplicaLocation>,
     /// The leaving replica, or `None` for a pure addition.
-    pub remove: Option<Seat>,
+    pub remove: Option<ReplicaLocation>,
     pub why: MoveReason,
     /// Whether the joining replica has caught up, so the group may change its voters. Only an unconfirmed move can be cancelled.
     pub confirmed: bool,
     /// A dead replica that is removed as well, because the remaining voters would otherwise have no live majority. Set only on a confirmed
     /// move that adds no replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub also: Option<Seat>,
+    pub also: Option<ReplicaLocation>,
 }
 
 impl Move {
     /// Returns the replicas that this move removes.
-    pub fn leaving(&self) -> impl Iterator<Item = Seat> {
+    pub fn leaving(&self) -> impl Iterator<Item = ReplicaLocation> {
         self.remove.into_iter().chain(self.also)
     }
 
     /// Applies the move to `replicas`.
-    pub fn carry_out(&self, replicas: &mut BTreeMap<NodeId, ReplicaId>) {
+    pub fn apply_to(&self, replicas: &mut BTreeMap<NodeId, ReplicaId>) {
         // Remove first, because the joining replica may be on the same node as a leaving one.
         for gone in self.leaving() {
             replicas.remove(&gone.node);
         }
-        if let Some(come) = self.add {
-            replicas.insert(come.node, come.replica);
+        if let Some(joining) = self.add {
+            replicas.insert(joining.node, joining.replica);
         }
     }
 
     /// Returns whether the move adds or removes a replica on `node`.
     pub fn involves(&self, node: NodeId) -> bool {
-        self.add.into_iter().chain(self.leaving()).any(|seat| seat.node == node)
+        self.add.into_iter().chain(self.leaving()).any(|location| location.node == node)
     }
 
     /// Returns the shard's placement after the move.
-    pub fn outcome(&self, placement: &Placement) -> Placement {
+    pub fn placement_after(&self, placement: &Placement) -> Placement {
         let mut after = placement.clone();
-        self.carry_out(&mut after.replicas);
+        self.apply_to(&mut after.replicas);
         after
     }
 }
 
 /// A move that the planner proposes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Wish {
+pub struct ProposedMove {
     pub shard: ShardId,
     /// The node that gains a replica.
     pub add: Option<NodeId>,

@@ -21,18 +21,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use millpond_base::id::{NodeId, ReplicaId, ShardId};
 use millpond_base::limits;
 
-use super::{MemberState, Move, MoveReason, Placement, Seat, ShardMap, Wish};
+use super::{MemberState, Move, MoveReason, Placement, ReplicaLocation, ShardMap, ProposedMove};
 
 /// A node as seen by the planner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeView {
     pub state: MemberState,
     /// How long the node has been unreachable, in milliseconds, or `None` if it is alive.
-    pub gone_ms: Option<u64>,
+    pub unreachable_ms: Option<u64>,
     /// Nodes without a zone share the empty zone.
     pub zone: String,
     /// Whether the disk has enough free space for more data.
-    pub has_room: bool,
+    pub has_disk_space: bool,
     /// The bytes stored on the node.
     pub bytes: u64,
 }
@@ -51,7 +51,7 @@ pub struct ShardView {
 
 /// The observed state of the cluster.
 #[derive(Clone, Debug)]
-pub struct Observed<'a> {
+pub struct ObservedState<'a> {
     /// A node that holds replicas but is missing here counts as removed.
     pub nodes: BTreeMap<NodeId, NodeView>,
     pub map: &'a ShardMap,
@@ -67,55 +67,55 @@ pub struct Observed<'a> {
 
 /// The desired state of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Desired {
+pub struct DesiredState {
     /// The replication factor.
-    pub copies: usize,
+    pub replication_factor: usize,
     /// How long a node may be unreachable before its replicas count as dead, in milliseconds.
     pub grace_ms: u64,
     /// Whether to rebalance replicas across nodes and zones.
     pub rebalance: bool,
     /// The difference in replica count between two nodes that triggers a move. At least 2, or the replica would move back.
-    pub replicas_apart: usize,
+    pub replica_imbalance_min: usize,
     /// The minimum by which a move must reduce the difference in bytes between two nodes.
-    pub bytes_apart: u64,
+    pub byte_gain_min: u64,
 }
 
-impl Desired {
+impl DesiredState {
     /// Creates the desired state with the default rebalancing thresholds.
-    pub fn new(copies: usize, grace_ms: u64, rebalance: bool) -> Self {
+    pub fn new(replication_factor: usize, grace_ms: u64, rebalance: bool) -> Self {
         Self {
-            copies,
+            replication_factor,
             grace_ms,
             rebalance,
-            replicas_apart: limits::REBALANCE_REPLICAS_APART,
-            bytes_apart: limits::REBALANCE_BYTES_APART,
+            replica_imbalance_min: limits::REBALANCE_REPLICAS_APART,
+            byte_gain_min: limits::REBALANCE_BYTES_APART,
         }
     }
 }
 
 /// Returns the moves that should start now, at most one per shard. Together with the running moves, they stay within `MOVES_MAX` in total
 /// and `MOVES_PER_NODE_MAX` per target node. The result is empty if nothing can be improved.
-pub fn plan_moves(observed: &Observed<'_>, desired: &Desired) -> Vec<Wish> {
-    let mut plan = Plan::new(observed, desired);
-    let mut needs: Vec<(Need, &Placement)> = Vec::new();
+pub fn plan_moves(observed: &ObservedState<'_>, desired: &DesiredState) -> Vec<ProposedMove> {
+    let mut plan = PlanBuilder::new(observed, desired);
+    let mut needs: Vec<(PlacementProblem, &Placement)> = Vec::new();
     for placement in observed.placements().filter(|placement| !observed.moves.contains_key(&placement.shard)) {
-        needs.extend(plan.needs(placement).into_iter().map(|need| (need, placement)));
+        needs.extend(plan.problems(placement).into_iter().map(|need| (need, placement)));
     }
     // Within a priority, handle the group with the fewest spare voters first. On a tie, the metadata group comes first, because it commits
     // the moves.
     needs.sort_by_key(|(need, placement)| {
-        (need.rank(), plan.spare_voters(placement), placement.shard != ShardId::METADATA, placement.shard)
+        (need.priority(), plan.spare_voters(placement), placement.shard != ShardId::METADATA, placement.shard)
     });
     for (need, placement) in &needs {
-        if let Some(wish) = plan.answer(*need, placement) {
-            plan.take(wish);
+        if let Some(proposed) = plan.move_for(*need, placement) {
+            plan.push(proposed);
         }
     }
-    let repairs = observed.moves.values().any(|under_way| under_way.why.is_repair());
+    let repairs = observed.moves.values().any(|active_move| active_move.why.is_repair());
     if desired.rebalance && needs.is_empty() && !repairs {
         plan.rebalance();
     }
-    plan.wishes
+    plan.proposed_moves
 }
 
 impl MoveReason {
@@ -128,7 +128,7 @@ impl MoveReason {
     }
 }
 
-impl<'a> Observed<'a> {
+impl<'a> ObservedState<'a> {
     /// Returns all placements, with the metadata group last.
     pub(super) fn placements(&self) -> impl Iterator<Item = &'a Placement> + use<'a> {
         self.map.shards.iter().chain([self.metadata])
@@ -137,16 +137,16 @@ impl<'a> Observed<'a> {
 
 /// A problem with a shard's placement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Need {
+enum PlacementProblem {
     Dead { node: NodeId, why: MoveReason },
     Draining { node: NodeId },
     TooFew,
     TooMany,
 }
 
-impl Need {
+impl PlacementProblem {
     /// Returns the priority. Lower values are handled first.
-    fn rank(self) -> u8 {
+    fn priority(self) -> u8 {
         match self {
             Self::Dead { .. } => 1,
             Self::Draining { .. } => 2,
@@ -157,7 +157,7 @@ impl Need {
 
 /// The load of a node once all running and proposed moves have finished.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Load {
+pub(super) struct NodeLoad {
     /// The number of shard replicas. The metadata replica is small and is not counted.
     pub(super) replicas: usize,
     pub(super) bytes: u64,
@@ -166,32 +166,32 @@ pub(super) struct Load {
 }
 
 /// A plan under construction.
-pub(super) struct Plan<'a> {
-    pub(super) observed: &'a Observed<'a>,
-    pub(super) desired: &'a Desired,
-    pub(super) load: BTreeMap<NodeId, Load>,
-    pub(super) wishes: Vec<Wish>,
+pub(super) struct PlanBuilder<'a> {
+    pub(super) observed: &'a ObservedState<'a>,
+    pub(super) desired: &'a DesiredState,
+    pub(super) load: BTreeMap<NodeId, NodeLoad>,
+    pub(super) proposed_moves: Vec<ProposedMove>,
 }
 
-impl<'a> Plan<'a> {
-    fn new(observed: &'a Observed<'a>, desired: &'a Desired) -> Self {
-        let node = |(node, view): (&NodeId, &NodeView)| (*node, Load { bytes: view.bytes, ..Load::default() });
-        let mut plan = Self { observed, desired, load: observed.nodes.iter().map(node).collect(), wishes: Vec::new() };
+impl<'a> PlanBuilder<'a> {
+    fn new(observed: &'a ObservedState<'a>, desired: &'a DesiredState) -> Self {
+        let node = |(node, view): (&NodeId, &NodeView)| (*node, NodeLoad { bytes: view.bytes, ..NodeLoad::default() });
+        let mut plan = Self { observed, desired, load: observed.nodes.iter().map(node).collect(), proposed_moves: Vec::new() };
         for placement in &observed.map.shards {
             for node in placement.replicas.keys() {
                 plan.load.entry(*node).or_default().replicas += 1;
             }
         }
         for Move { shard, add, remove, also, .. } in observed.moves.values() {
-            let node = |seat: &Option<Seat>| seat.map(|seat| seat.node);
-            plan.shift(*shard, node(add), node(remove));
-            plan.shift(*shard, None, node(also));
+            let node = |location: &Option<ReplicaLocation>| location.map(|location| location.node);
+            plan.account_for_move(*shard, node(add), node(remove));
+            plan.account_for_move(*shard, None, node(also));
         }
         plan
     }
 
     /// Updates the node loads as if a move had finished.
-    fn shift(&mut self, shard: ShardId, add: Option<NodeId>, remove: Option<NodeId>) {
+    fn account_for_move(&mut self, shard: ShardId, add: Option<NodeId>, remove: Option<NodeId>) {
         let (replicas, bytes) = match self.observed.shards.get(&shard) {
             _ if shard == ShardId::METADATA => (0, 0),
             None => (1, 0),
@@ -210,46 +210,46 @@ impl<'a> Plan<'a> {
         }
     }
 
-    pub(super) fn take(&mut self, wish: Wish) {
-        self.shift(wish.shard, wish.add, wish.remove);
-        self.wishes.push(wish);
+    pub(super) fn push(&mut self, proposed: ProposedMove) {
+        self.account_for_move(proposed.shard, proposed.add, proposed.remove);
+        self.proposed_moves.push(proposed);
     }
 
     /// Returns whether another move may start.
     pub(super) fn has_slot(&self) -> bool {
-        self.observed.moves.len() + self.wishes.len() < limits::MOVES_MAX
+        self.observed.moves.len() + self.proposed_moves.len() < limits::MOVES_MAX
     }
 
     /// Returns whether the shard has a running or proposed move.
     pub(super) fn is_moving(&self, shard: ShardId) -> bool {
-        self.observed.moves.contains_key(&shard) || self.wishes.iter().any(|wish| wish.shard == shard)
+        self.observed.moves.contains_key(&shard) || self.proposed_moves.iter().any(|proposed| proposed.shard == shard)
     }
 
     /// Returns all problems of the most urgent kind, so that if one dead replica cannot be replaced, another still can.
-    fn needs(&self, placement: &Placement) -> Vec<Need> {
+    fn problems(&self, placement: &Placement) -> Vec<PlacementProblem> {
         let dead = |(node, replica): (&NodeId, &ReplicaId)| {
-            let why = self.death(placement.shard, *node, *replica)?;
-            Some(Need::Dead { node: *node, why })
+            let why = self.dead_reason(placement.shard, *node, *replica)?;
+            Some(PlacementProblem::Dead { node: *node, why })
         };
-        let dead: Vec<Need> = placement.replicas.iter().filter_map(dead).collect();
+        let dead: Vec<PlacementProblem> = placement.replicas.iter().filter_map(dead).collect();
         if !dead.is_empty() {
             return dead;
         }
         let drains =
             |node: &&NodeId| self.observed.nodes.get(*node).is_some_and(|view| view.state == MemberState::Draining);
-        let draining = placement.replicas.keys().find(drains).map(|node| Need::Draining { node: *node });
-        let wrong_number = match placement.replicas.len().cmp(&self.copies(placement.shard)) {
-            Ordering::Less => Some(Need::TooFew),
+        let draining = placement.replicas.keys().find(drains).map(|node| PlacementProblem::Draining { node: *node });
+        let wrong_number = match placement.replicas.len().cmp(&self.desired_voters(placement.shard)) {
+            Ordering::Less => Some(PlacementProblem::TooFew),
             Ordering::Equal => None,
-            Ordering::Greater => Some(Need::TooMany),
+            Ordering::Greater => Some(PlacementProblem::TooMany),
         };
         draining.or(wrong_number).into_iter().collect()
     }
 
     /// Returns why a replica counts as dead, or `None` if it does not.
-    fn death(&self, shard: ShardId, node: NodeId, replica: ReplicaId) -> Option<MoveReason> {
+    fn dead_reason(&self, shard: ShardId, node: NodeId, replica: ReplicaId) -> Option<MoveReason> {
         let gone = self.observed.nodes.get(&node).is_none_or(|view| {
-            view.state == MemberState::Removed || view.gone_ms.is_some_and(|gone| gone >= self.desired.grace_ms)
+            view.state == MemberState::Removed || view.unreachable_ms.is_some_and(|gone| gone >= self.desired.grace_ms)
         });
         if gone || self.observed.lost.contains(&replica) {
             return Some(MoveReason::Rehome);
@@ -262,12 +262,12 @@ impl<'a> Plan<'a> {
     ///
     /// The metadata group has a voter on every usable node, up to its limit. Unreachable nodes do not shrink it below three voters, because
     /// they may recover.
-    fn copies(&self, shard: ShardId) -> usize {
+    fn desired_voters(&self, shard: ShardId) -> usize {
         if shard != ShardId::METADATA {
-            return self.desired.copies;
+            return self.desired.replication_factor;
         }
         let active = self.observed.nodes.values().filter(|view| view.state == MemberState::Active);
-        let usable = active.clone().filter(|view| view.gone_ms.is_none_or(|gone| gone < self.desired.grace_ms));
+        let usable = active.clone().filter(|view| view.unreachable_ms.is_none_or(|gone| gone < self.desired.grace_ms));
         let voters = self.observed.metadata.replicas.len();
         usable.count().min(limits::METADATA_VOTERS_MAX).max(active.count().min(voters).min(3))
     }
@@ -284,49 +284,49 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns whether every replica of a shard is live.
-    pub(super) fn is_whole(&self, placement: &Placement) -> bool {
+    pub(super) fn is_fully_live(&self, placement: &Placement) -> bool {
         placement.replicas.values().all(|replica| self.is_live(placement.shard, *replica))
     }
 
     /// Returns a move that addresses `need`, if one can start now.
-    fn answer(&self, need: Need, placement: &Placement) -> Option<Wish> {
+    fn move_for(&self, need: PlacementProblem, placement: &Placement) -> Option<ProposedMove> {
         let majority = self.spare_voters(placement).is_some();
         if !majority || !self.has_slot() || self.is_moving(placement.shard) {
             return None;
         }
-        let surplus = placement.replicas.len() > self.copies(placement.shard);
+        let surplus = placement.replicas.len() > self.desired_voters(placement.shard);
         let (remove, why) = match need {
-            Need::Dead { node, why } => (Some(node), why),
-            Need::Draining { node } => (Some(node), MoveReason::Drain),
-            Need::TooFew => (None, MoveReason::Replication),
-            Need::TooMany => (Some(self.superfluous(placement)?), MoveReason::Replication),
+            PlacementProblem::Dead { node, why } => (Some(node), why),
+            PlacementProblem::Draining { node } => (Some(node), MoveReason::Drain),
+            PlacementProblem::TooFew => (None, MoveReason::Replication),
+            PlacementProblem::TooMany => (Some(self.surplus_node(placement)?), MoveReason::Replication),
         };
         // A draining node that still holds shard replicas keeps its metadata vote unless another node takes it over. With one voter fewer,
         // the next failure could cost the majority.
         let holds = |node: NodeId| self.load.get(&node).is_some_and(|load| load.replicas > 0);
-        let votes_on = placement.shard == ShardId::METADATA && why == MoveReason::Drain && remove.is_some_and(holds);
-        let add = if surplus && !votes_on { None } else { Some(self.target(placement, remove)?) };
-        let wish = Wish { shard: placement.shard, add, remove, why };
-        self.keeps_majority(placement, &wish).then_some(wish)
+        let keeps_vote = placement.shard == ShardId::METADATA && why == MoveReason::Drain && remove.is_some_and(holds);
+        let add = if surplus && !keeps_vote { None } else { Some(self.target(placement, remove)?) };
+        let proposed = ProposedMove { shard: placement.shard, add, remove, why };
+        self.keeps_majority(placement, &proposed).then_some(proposed)
     }
 
     /// Returns whether the group has a live majority after the move.
-    fn keeps_majority(&self, placement: &Placement, wish: &Wish) -> bool {
-        let stays = placement.replicas.iter().filter(|(node, _)| Some(**node) != wish.remove);
+    fn keeps_majority(&self, placement: &Placement, proposed: &ProposedMove) -> bool {
+        let stays = placement.replicas.iter().filter(|(node, _)| Some(**node) != proposed.remove);
         let live = stays.clone().filter(|(_, replica)| self.is_live(placement.shard, **replica)).count();
-        let come = usize::from(wish.add.is_some());
+        let come = usize::from(proposed.add.is_some());
         (live + come) * 2 > stays.count() + come
     }
 
     /// Picks the surplus replica to remove. Prefers a replica that is not live, then one in the zone with the most replicas, then the one
     /// on the fullest node, and finally one that is not the leader.
-    fn superfluous(&self, placement: &Placement) -> Option<NodeId> {
+    fn surplus_node(&self, placement: &Placement) -> Option<NodeId> {
         let leader = self.observed.shards.get(&placement.shard).and_then(|view| view.leader);
         let by = |(node, replica): &(&NodeId, &ReplicaId)| {
             let load = self.load.get(*node).copied().unwrap_or_default();
             (
                 !self.is_live(placement.shard, **replica),
-                self.in_zone_of(**node, placement, None),
+                self.replicas_in_zone(**node, placement, None),
                 load.bytes,
                 load.replicas,
                 leader != Some(**node),
@@ -337,7 +337,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns the number of the shard's replicas in the zone of `node`, excluding the one on `leaving`.
-    pub(super) fn in_zone_of(&self, node: NodeId, placement: &Placement, leaving: Option<NodeId>) -> usize {
+    pub(super) fn replicas_in_zone(&self, node: NodeId, placement: &Placement, leaving: Option<NodeId>) -> usize {
         let zone = |node: &NodeId| self.observed.nodes.get(node).map(|view| view.zone.as_str());
         let stays = placement.replicas.keys().filter(|other| Some(**other) != leaving);
         stays.filter(|other| zone(other).is_some() && zone(other) == zone(&node)).count()
@@ -348,7 +348,7 @@ impl<'a> Plan<'a> {
         // The metadata group is small enough to fit in the reserved space of any disk.
         let small = placement.shard == ShardId::METADATA;
         let fit = self.observed.nodes.get(&node).is_some_and(|view| {
-            view.state == MemberState::Active && view.gone_ms.is_none() && (view.has_room || small)
+            view.state == MemberState::Active && view.unreachable_ms.is_none() && (view.has_disk_space || small)
         });
         // A lost replica can be replaced on the same node.
         let free = placement
@@ -367,7 +367,7 @@ impl<'a> Plan<'a> {
     /// all of those are busy, the shard waits.
     fn target(&self, placement: &Placement, leaving: Option<NodeId>) -> Option<NodeId> {
         let able = self.observed.nodes.keys().filter(|node| self.can_take(**node, placement, leaving));
-        let crowd = |node: &NodeId| self.in_zone_of(*node, placement, leaving);
+        let crowd = |node: &NodeId| self.replicas_in_zone(*node, placement, leaving);
         let least = able.clone().map(crowd).min()?;
         let free = able.filter(|node| crowd(node) == least && self.may_join(**node));
         free.min_by_key(|node| (self.load[node].replicas, self.load[node].bytes, **node)).copied()

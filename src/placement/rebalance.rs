@@ -10,30 +10,30 @@ use std::cmp::Reverse;
 
 use millpond_base::id::{NodeId, ShardId};
 
-use super::plan::Plan;
-use super::{MoveReason, Placement, Wish};
+use super::plan::PlanBuilder;
+use super::{MoveReason, Placement, ProposedMove};
 
-impl Plan<'_> {
+impl PlanBuilder<'_> {
     /// Adds moves for as long as one gains enough.
     pub(super) fn rebalance(&mut self) {
         while self.has_slot() {
             let better = self.by_zone().or_else(|| self.by_replicas()).or_else(|| self.by_bytes());
             let Some((shard, from, to)) = better else { return };
-            self.take(Wish { shard, add: Some(to), remove: Some(from), why: MoveReason::Rebalance });
+            self.push(ProposedMove { shard, add: Some(to), remove: Some(from), why: MoveReason::Rebalance });
         }
     }
 
     /// Returns whether a shard may be moved for rebalancing.
     fn is_movable(&self, placement: &Placement) -> bool {
-        !self.is_moving(placement.shard) && self.is_whole(placement)
+        !self.is_moving(placement.shard) && self.is_fully_live(placement)
     }
 
     /// Returns the shards that can move from `from` to `to` without worsening their zone spread.
-    fn passes(&self, from: NodeId, to: NodeId) -> impl Iterator<Item = &Placement> {
+    fn movable_shards(&self, from: NodeId, to: NodeId) -> impl Iterator<Item = &Placement> {
         self.observed.map.shards.iter().filter(move |placement| {
             placement.replicas.contains_key(&from)
                 && self.can_take(to, placement, Some(from))
-                && self.in_zone_of(to, placement, Some(from)) <= self.in_zone_of(from, placement, Some(from))
+                && self.replicas_in_zone(to, placement, Some(from)) <= self.replicas_in_zone(from, placement, Some(from))
                 && self.is_movable(placement)
         })
     }
@@ -47,7 +47,7 @@ impl Plan<'_> {
     }
 
     /// Returns the difference in bytes between two nodes after moving `shard` from the first to the second.
-    fn apart_after(&self, from: NodeId, to: NodeId, shard: ShardId) -> u64 {
+    fn byte_difference_after(&self, from: NodeId, to: NodeId, shard: ShardId) -> u64 {
         let bytes = self.bytes_of(shard);
         let from = self.load[&from].bytes.saturating_sub(bytes);
         from.abs_diff(self.load[&to].bytes.saturating_add(bytes))
@@ -56,19 +56,19 @@ impl Plan<'_> {
     /// Finds a move that improves the zone spread of a shard.
     fn by_zone(&self) -> Option<(ShardId, NodeId, NodeId)> {
         self.observed.placements().filter(|placement| self.is_movable(placement)).find_map(|placement| {
-            let crowd = |from: NodeId| self.in_zone_of(from, placement, Some(from));
+            let crowd = |from: NodeId| self.replicas_in_zone(from, placement, Some(from));
             let worst = |from: &&NodeId| {
                 (crowd(**from), self.load[*from].replicas, !self.leads(**from, placement.shard), **from)
             };
             let from = *placement.replicas.keys().max_by_key(worst)?;
             let able = self.observed.nodes.keys().filter(|to| {
                 self.can_take(**to, placement, Some(from))
-                    && self.in_zone_of(**to, placement, Some(from)) < crowd(from)
+                    && self.replicas_in_zone(**to, placement, Some(from)) < crowd(from)
                     && self.may_join(**to)
             });
             let best = |to: &&NodeId| {
                 let load = self.load[*to];
-                (self.in_zone_of(**to, placement, Some(from)), load.replicas, load.bytes, **to)
+                (self.replicas_in_zone(**to, placement, Some(from)), load.replicas, load.bytes, **to)
             };
             able.min_by_key(best).map(|to| (placement.shard, from, *to))
         })
@@ -76,34 +76,34 @@ impl Plan<'_> {
 
     /// Finds a move that reduces the difference in replica count between two nodes.
     fn by_replicas(&self) -> Option<(ShardId, NodeId, NodeId)> {
-        let apart = self.desired.replicas_apart.max(2);
-        self.pairs(apart).into_iter().find_map(|(from, to)| {
+        let apart = self.desired.replica_imbalance_min.max(2);
+        self.imbalanced_pairs(apart).into_iter().find_map(|(from, to)| {
             let better = |placement: &&Placement| {
                 let shard = placement.shard;
-                (self.apart_after(from, to, shard), self.leads(from, shard), shard)
+                (self.byte_difference_after(from, to, shard), self.leads(from, shard), shard)
             };
-            self.passes(from, to).min_by_key(better).map(|placement| (placement.shard, from, to))
+            self.movable_shards(from, to).min_by_key(better).map(|placement| (placement.shard, from, to))
         })
     }
 
     /// Finds a move that reduces the difference in bytes between two nodes. The source must have more replicas than the target, so that
     /// replica counts do not become less even.
     fn by_bytes(&self) -> Option<(ShardId, NodeId, NodeId)> {
-        self.pairs(1).into_iter().find_map(|(from, to)| {
+        self.imbalanced_pairs(1).into_iter().find_map(|(from, to)| {
             let apart = self.load[&from].bytes.checked_sub(self.load[&to].bytes)?;
             let enough = |placement: &&Placement| {
-                let gain = apart.saturating_sub(self.apart_after(from, to, placement.shard));
-                gain > 0 && gain >= self.desired.bytes_apart
+                let gain = apart.saturating_sub(self.byte_difference_after(from, to, placement.shard));
+                gain > 0 && gain >= self.desired.byte_gain_min
             };
             let better = |placement: &&Placement| {
-                (self.apart_after(from, to, placement.shard), self.leads(from, placement.shard))
+                (self.byte_difference_after(from, to, placement.shard), self.leads(from, placement.shard))
             };
-            self.passes(from, to).filter(enough).min_by_key(better).map(|placement| (placement.shard, from, to))
+            self.movable_shards(from, to).filter(enough).min_by_key(better).map(|placement| (placement.shard, from, to))
         })
     }
 
     /// Returns the node pairs in which the first has at least `apart` more replicas than the second, largest difference first.
-    fn pairs(&self, apart: usize) -> Vec<(NodeId, NodeId)> {
+    fn imbalanced_pairs(&self, apart: usize) -> Vec<(NodeId, NodeId)> {
         let able = self.observed.nodes.keys().filter(|to| self.may_join(**to));
         let mut pairs = Vec::new();
         for to in able {

@@ -10,8 +10,8 @@ fn nodes(count: u64) -> BTreeSet<NodeId> {
     (1..=count).map(NodeId).collect()
 }
 
-fn plan(count: u64, shards: u32, copies: usize) -> ShardMap {
-    plan_initial(&nodes(count), shards, copies, &mut ReplicaIds::after(ReplicaId(0)))
+fn plan(count: u64, shards: u32, replication_factor: usize) -> ShardMap {
+    plan_initial(&nodes(count), shards, replication_factor, &mut ReplicaIdAllocator::after(ReplicaId(0)))
 }
 
 fn spread(counts: &BTreeMap<NodeId, usize>) -> usize {
@@ -22,14 +22,14 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn replicas_and_leaders_are_balanced(count in 1..=12u64, shards in 1..=80u32, copies in 1..=5usize, last in 0..9u64) {
-        let mut ids = ReplicaIds::after(ReplicaId(last));
-        let map = plan_initial(&nodes(count), shards, copies, &mut ids);
+    fn replicas_and_leaders_are_balanced(count in 1..=12u64, shards in 1..=80u32, replication_factor in 1..=5usize, last in 0..9u64) {
+        let mut ids = ReplicaIdAllocator::after(ReplicaId(last));
+        let map = plan_initial(&nodes(count), shards, replication_factor, &mut ids);
         prop_assert_eq!(map.check(), Ok(()));
         let mut held: BTreeMap<NodeId, usize> = nodes(count).into_iter().map(|node| (node, 0)).collect();
         let mut led = held.clone();
         for placement in &map.shards {
-            prop_assert_eq!(placement.replicas.len(), copies.min(count as usize));
+            prop_assert_eq!(placement.replicas.len(), replication_factor.min(count as usize));
             for (node, replica) in &placement.replicas {
                 *held.get_mut(node).unwrap() += 1;
                 prop_assert!(replica.0 > last);
@@ -42,7 +42,7 @@ proptest! {
         prop_assert!(spread(&held) <= 1, "{:?}", held);
         prop_assert!(spread(&led) <= 1, "{:?}", led);
         prop_assert_eq!(ids.highest(), map.highest_replica());
-        prop_assert_eq!(&map, &plan_initial(&nodes(count), shards, copies, &mut ReplicaIds::after(ReplicaId(last))));
+        prop_assert_eq!(&map, &plan_initial(&nodes(count), shards, replication_factor, &mut ReplicaIdAllocator::after(ReplicaId(last))));
     }
 
     #[test]
@@ -57,7 +57,7 @@ proptest! {
         for _ in 0..=shards {
             let moves = plan_leaders(&map, &observed, &ready, &BTreeSet::new());
             prop_assert!(moves.len() <= limits::LEADER_TRANSFERS_MAX);
-            for Transfer { shard, from, to } in moves {
+            for LeaderTransfer { shard, from, to } in moves {
                 prop_assert_eq!(observed.insert(shard, to), Some(from));
                 prop_assert!(ready.contains(&to));
             }
@@ -75,7 +75,7 @@ proptest! {
         let mut observed: BTreeMap<_, _> =
             map.shards.iter().map(|placement| (placement.shard, *placement.replicas.keys().next().unwrap())).collect();
         for _ in 0..=shards {
-            for Transfer { shard, to, .. } in plan_leaders(&map, &observed, &nodes(count), &draining) {
+            for LeaderTransfer { shard, to, .. } in plan_leaders(&map, &observed, &nodes(count), &draining) {
                 prop_assert!(!draining.contains(&to));
                 observed.insert(shard, to);
             }
@@ -110,10 +110,10 @@ fn invalid_maps_are_rejected() {
         spoil(&mut map);
         map.check()
     };
-    assert_eq!(spoiled(&|map| map.shards.clear()), Err(PlacementError::Shards { shards: 0 }));
+    assert_eq!(spoiled(&|map| map.shards.clear()), Err(PlacementError::ShardCount { shards: 0 }));
     assert_eq!(spoiled(&|map| map.shards.swap(1, 2)), Err(PlacementError::OutOfOrder { shard: ShardId(2) }));
-    assert_eq!(spoiled(&|map| map.shards[3].replicas.clear()), Err(PlacementError::Nowhere { shard: ShardId(3) }));
+    assert_eq!(spoiled(&|map| map.shards[3].replicas.clear()), Err(PlacementError::NoReplicas { shard: ShardId(3) }));
     let twice = |map: &mut ShardMap| map.shards[3].replicas = map.shards[2].replicas.clone();
-    assert!(matches!(spoiled(&twice), Err(PlacementError::Id { shard: ShardId(3), .. })));
-    assert_eq!(PlacementError::Shards { shards: 0 }.class(), Class::Refuse);
+    assert!(matches!(spoiled(&twice), Err(PlacementError::InvalidId { shard: ShardId(3), .. })));
+    assert_eq!(PlacementError::ShardCount { shards: 0 }.class(), ErrorClass::Refuse);
 }

@@ -8,7 +8,7 @@ mod text;
 use serde::{Deserialize, Serialize};
 
 pub use millpond_base::matcher::{MatchOp, Matcher};
-pub(super) use text::{STAGES, Size, Span};
+pub(super) use text::{STAGES, SizeLiteral, DurationLiteral};
 
 /// A LogQL query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -57,9 +57,9 @@ pub enum Stage {
     /// `| label_format`: renames labels or sets them from templates.
     LabelFormat(Vec<LabelFormat>),
     /// `| drop`: removes the listed labels.
-    Drop(Vec<LabelChoice>),
+    Drop(Vec<LabelSelection>),
     /// `| keep`: removes all but the listed labels.
-    Keep(Vec<LabelChoice>),
+    Keep(Vec<LabelSelection>),
     /// `| decolorize`: removes ANSI escape sequences.
     Decolorize,
 }
@@ -86,12 +86,12 @@ pub enum FilterOp {
 pub struct LineFilter {
     pub op: FilterOp,
     /// The operands joined by `or`. Never empty.
-    pub alternatives: Vec<Needle>,
+    pub alternatives: Vec<FilterOperand>,
 }
 
 /// An operand of a line filter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Needle {
+pub enum FilterOperand {
     /// A substring, regular expression or pattern, depending on the operator.
     Text(String),
     /// `ip("..")`: an address, range or network. Valid only with `|=` and `!=`.
@@ -109,7 +109,7 @@ pub struct Extraction {
 
 /// A numeric comparison operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Compare {
+pub enum CompareOp {
     /// `==`, and `=` in label filters
     Equal,
     /// `!=`
@@ -132,20 +132,20 @@ pub enum LabelFilter {
     /// A numeric comparison.
     Number {
         name: String,
-        op: Compare,
+        op: CompareOp,
         value: f64,
     },
     /// A comparison with a duration such as `1.5s`.
     Duration {
         name: String,
-        op: Compare,
+        op: CompareOp,
         /// In nanoseconds.
         value: i64,
     },
     /// A comparison with a size such as `20KB`.
     Bytes {
         name: String,
-        op: Compare,
+        op: CompareOp,
         value: u64,
     },
     /// An address match: `name = ip("10.0.0.0/8")`.
@@ -180,7 +180,7 @@ pub enum LabelSource {
 
 /// An argument of `drop` or `keep`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LabelChoice {
+pub enum LabelSelection {
     /// Selects a label by name.
     Name(String),
     /// Selects a label only if its value matches, as in `level="debug"`.
@@ -191,14 +191,14 @@ pub enum LabelChoice {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Unwrap {
     pub label: String,
-    pub convert: Convert,
+    pub convert: UnwrapConversion,
     /// Label filters applied after the conversion, such as `__error__=""`, in source order.
     pub filters: Vec<LabelFilter>,
 }
 
 /// How an unwrapped label is converted to a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Convert {
+pub enum UnwrapConversion {
     /// Parsed as a float.
     Number,
     /// `duration(label)`: a duration in seconds.
@@ -266,7 +266,7 @@ pub enum BinaryOp {
     /// `^`
     Power,
     /// A comparison, which filters samples or, with `bool`, returns 0 or 1.
-    Compare(Compare),
+    Compare(CompareOp),
     And,
     Or,
     Unless,
@@ -283,7 +283,7 @@ pub enum Grouping {
 
 /// The labels on which a binary operator matches series.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Matching {
+pub enum VectorMatching {
     /// `on`: matches on these labels.
     On(Vec<String>),
     /// `ignoring`: matches on all other labels. The default is an empty list.
@@ -340,7 +340,7 @@ pub enum MetricExpr {
         op: BinaryOp,
         /// Whether a comparison returns 0 or 1 instead of filtering.
         bool_modifier: bool,
-        matching: Matching,
+        matching: VectorMatching,
         cardinality: Cardinality,
         left: Box<MetricExpr>,
         right: Box<MetricExpr>,
@@ -385,7 +385,7 @@ impl FilterOp {
     }
 }
 
-impl Compare {
+impl CompareOp {
     pub const ALL: [Self; 6] =
         [Self::Equal, Self::NotEqual, Self::Greater, Self::GreaterEqual, Self::Less, Self::LessEqual];
 
@@ -401,7 +401,7 @@ impl Compare {
     }
 
     /// Evaluates the comparison. With a NaN operand, only `!=` is true.
-    pub fn holds<T: PartialOrd>(self, left: &T, right: &T) -> bool {
+    pub fn evaluate<T: PartialOrd>(self, left: &T, right: &T) -> bool {
         match self {
             Self::Equal => left == right,
             Self::NotEqual => left != right,
@@ -454,18 +454,18 @@ impl RangeOp {
     }
 
     /// Returns true if the function may be used without `unwrap`.
-    pub fn takes_records(self) -> bool {
+    pub fn allows_no_unwrap(self) -> bool {
         matches!(self, Self::CountOverTime | Self::Rate | Self::BytesOverTime | Self::BytesRate | Self::AbsentOverTime)
     }
 
     /// Returns true if the function may be used with `unwrap`.
-    pub fn takes_numbers(self) -> bool {
+    pub fn allows_unwrap(self) -> bool {
         !matches!(self, Self::CountOverTime | Self::BytesOverTime | Self::BytesRate)
     }
 
     /// Returns true if the function accepts `by` and `without`.
     pub fn takes_grouping(self) -> bool {
-        self.takes_numbers()
+        self.allows_unwrap()
             && !matches!(self, Self::SumOverTime | Self::AbsentOverTime | Self::Rate | Self::RateCounter)
     }
 
@@ -533,12 +533,12 @@ impl BinaryOp {
         Self::Divide,
         Self::Modulo,
         Self::Power,
-        Self::Compare(Compare::Equal),
-        Self::Compare(Compare::NotEqual),
-        Self::Compare(Compare::Greater),
-        Self::Compare(Compare::GreaterEqual),
-        Self::Compare(Compare::Less),
-        Self::Compare(Compare::LessEqual),
+        Self::Compare(CompareOp::Equal),
+        Self::Compare(CompareOp::NotEqual),
+        Self::Compare(CompareOp::Greater),
+        Self::Compare(CompareOp::GreaterEqual),
+        Self::Compare(CompareOp::Less),
+        Self::Compare(CompareOp::LessEqual),
         Self::And,
         Self::Or,
         Self::Unless,
@@ -560,7 +560,7 @@ impl BinaryOp {
     }
 
     /// Returns the operator precedence. Higher values bind more tightly.
-    pub fn tightness(self) -> u8 {
+    pub fn precedence(self) -> u8 {
         match self {
             Self::Or => 1,
             Self::And | Self::Unless => 2,
@@ -592,7 +592,7 @@ impl MetricExpr {
         Self::Binary {
             op,
             bool_modifier: false,
-            matching: Matching::Ignoring(Vec::new()),
+            matching: VectorMatching::Ignoring(Vec::new()),
             cardinality: Cardinality::OneToOne,
             left: Box::new(left),
             right: Box::new(right),

@@ -8,55 +8,55 @@ use memchr::memmem::Finder;
 
 /// An invalid pattern expression.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CaptureError {
+pub enum PatternExprError {
     /// The parser would extract nothing.
     #[error("at least one named capture, such as <name>, is required")]
     NoName,
     /// A filter has a named capture.
     #[error("named captures such as <{0}> are not allowed in a filter; write <_>")]
-    Name(String),
+    NamedCaptureInFilter(String),
     /// Two captures are adjacent, so the end of the first is ambiguous.
     #[error("consecutive captures must be separated by literal text")]
     Adjacent,
     /// Two captures have the same name.
     #[error("the capture <{0}> occurs more than once")]
-    Twice(String),
+    DuplicateName(String),
 }
 
 #[derive(Clone, Debug)]
 enum PatternPiece {
     /// A capture with its name, or `None` for `<_>`.
-    Capture(Option<String>),
+    PatternExpr(Option<String>),
     Literal(Box<Finder<'static>>),
 }
 
 /// A compiled pattern expression. Matching takes linear time in the line length for each literal.
 #[derive(Clone, Debug)]
-pub struct Capture {
+pub struct PatternExpr {
     /// Alternating literals and captures.
     parts: Vec<PatternPiece>,
 }
 
-impl Capture {
+impl PatternExpr {
     /// Compiles an expression for `| pattern`. It needs at least one named capture, and names must be unique.
-    pub fn parser(text: &str) -> Result<Self, CaptureError> {
+    pub fn parser(text: &str) -> Result<Self, PatternExprError> {
         let parts = parts(text)?;
         let mut names: Vec<&str> = parts.iter().filter_map(name).collect();
         if names.is_empty() {
-            return Err(CaptureError::NoName);
+            return Err(PatternExprError::NoName);
         }
         names.sort_unstable();
         match names.windows(2).find(|pair| pair[0] == pair[1]) {
-            Some(pair) => Err(CaptureError::Twice(pair[0].to_owned())),
+            Some(pair) => Err(PatternExprError::DuplicateName(pair[0].to_owned())),
             None => Ok(Self { parts }),
         }
     }
 
     /// Compiles an expression for a line filter. Named captures are not allowed. The empty expression matches empty lines.
-    pub fn filter(text: &str) -> Result<Self, CaptureError> {
+    pub fn filter(text: &str) -> Result<Self, PatternExprError> {
         let parts = parts(text)?;
         match parts.iter().find_map(name) {
-            Some(name) => Err(CaptureError::Name(name.to_owned())),
+            Some(name) => Err(PatternExprError::NamedCaptureInFilter(name.to_owned())),
             None => Ok(Self { parts }),
         }
     }
@@ -71,11 +71,11 @@ impl Capture {
         }
         std::iter::from_fn(move || {
             loop {
-                let Some(PatternPiece::Capture(name)) = parts.next() else { return None };
+                let Some(PatternPiece::PatternExpr(name)) = parts.next() else { return None };
                 let from = rest?;
                 let found = match parts.next() {
                     Some(PatternPiece::Literal(literal)) => split(literal, from),
-                    Some(PatternPiece::Capture(_)) | None => None,
+                    Some(PatternPiece::PatternExpr(_)) | None => None,
                 };
                 let value = found.map_or(from, |(before, _)| before);
                 rest = found.map(|(_, after)| after);
@@ -87,10 +87,10 @@ impl Capture {
     }
 
     /// Returns the longest literal, which every matching line contains. Empty if there are no literals.
-    pub fn literal(&self) -> &[u8] {
+    pub fn longest_literal(&self) -> &[u8] {
         let literals = self.parts.iter().map(|part| match part {
             PatternPiece::Literal(literal) => literal.needle(),
-            PatternPiece::Capture(_) => &[],
+            PatternPiece::PatternExpr(_) => &[],
         });
         literals.max_by_key(|literal| literal.len()).unwrap_or_default()
     }
@@ -124,7 +124,7 @@ impl Capture {
 
 fn name(part: &PatternPiece) -> Option<&str> {
     match part {
-        PatternPiece::Capture(name) => name.as_deref(),
+        PatternPiece::PatternExpr(name) => name.as_deref(),
         PatternPiece::Literal(_) => None,
     }
 }
@@ -135,7 +135,7 @@ fn split<'a>(literal: &Finder<'_>, text: &'a str) -> Option<(&'a str, &'a str)> 
     Some((&text[..start], &text[start + literal.needle().len()..]))
 }
 
-fn parts(text: &str) -> Result<Vec<PatternPiece>, CaptureError> {
+fn parts(text: &str) -> Result<Vec<PatternPiece>, PatternExprError> {
     let literal = |text: &str| PatternPiece::Literal(Box::new(Finder::new(text).into_owned()));
     let mut parts = Vec::new();
     let (mut literal_from, mut at) = (0, 0);
@@ -147,10 +147,10 @@ fn parts(text: &str) -> Result<Vec<PatternPiece>, CaptureError> {
         if literal_from < open {
             parts.push(literal(&text[literal_from..open]));
         } else if !parts.is_empty() {
-            return Err(CaptureError::Adjacent);
+            return Err(PatternExprError::Adjacent);
         }
         let name = &text[open + 1..=open + length];
-        parts.push(PatternPiece::Capture((name != "_").then(|| name.to_owned())));
+        parts.push(PatternPiece::PatternExpr((name != "_").then(|| name.to_owned())));
         at = open + length + 2;
         literal_from = at;
     }
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     fn captured<'a>(expression: &str, line: &'a str) -> Vec<(String, &'a str)> {
-        let capture = Capture::parser(expression).unwrap();
+        let capture = PatternExpr::parser(expression).unwrap();
         capture.captures(line).map(|(name, value)| (name.to_owned(), value)).collect()
     }
 
@@ -227,17 +227,17 @@ mod tests {
     #[test]
     fn invalid_expressions_are_rejected() {
         for (expression, want) in [
-            ("", CaptureError::NoName),
-            ("text", CaptureError::NoName),
-            ("<_> <_>", CaptureError::NoName),
-            ("<a><b>", CaptureError::Adjacent),
-            ("<a><_>", CaptureError::Adjacent),
-            ("<a> <b> <a>", CaptureError::Twice("a".into())),
+            ("", PatternExprError::NoName),
+            ("text", PatternExprError::NoName),
+            ("<_> <_>", PatternExprError::NoName),
+            ("<a><b>", PatternExprError::Adjacent),
+            ("<a><_>", PatternExprError::Adjacent),
+            ("<a> <b> <a>", PatternExprError::DuplicateName("a".into())),
         ] {
-            assert_eq!(Capture::parser(expression).unwrap_err(), want, "{expression}");
+            assert_eq!(PatternExpr::parser(expression).unwrap_err(), want, "{expression}");
         }
-        assert_eq!(Capture::filter("<_> <a>").unwrap_err(), CaptureError::Name("a".into()));
-        assert_eq!(Capture::filter("<_><_>").unwrap_err(), CaptureError::Adjacent);
+        assert_eq!(PatternExpr::filter("<_> <a>").unwrap_err(), PatternExprError::NamedCaptureInFilter("a".into()));
+        assert_eq!(PatternExpr::filter("<_><_>").unwrap_err(), PatternExprError::Adjacent);
     }
 
     #[test]
@@ -269,9 +269,9 @@ mod tests {
             ("<_>ab<_>ab", "xabcab", true),
             ("aa<_>aa", "aaa", false),
         ] {
-            let filter = Capture::filter(expression).unwrap();
+            let filter = PatternExpr::filter(expression).unwrap();
             assert_eq!(filter.is_match(line), want, "{expression} on {line}");
-            let literal = std::str::from_utf8(filter.literal()).unwrap();
+            let literal = std::str::from_utf8(filter.longest_literal()).unwrap();
             assert!(expression.contains(literal) && (!want || line.contains(literal)), "{literal} of {expression}");
         }
     }
@@ -280,10 +280,10 @@ mod tests {
         #[test]
         fn arbitrary_text_never_panics(text in "\\PC{0,40}", close in "[<>a_ 1é]{0,40}", line in "[<>a_ 1é]{0,60}") {
             for text in [text, close] {
-                if let Ok(capture) = Capture::parser(&text) {
+                if let Ok(capture) = PatternExpr::parser(&text) {
                     capture.captures(&line).count();
                 }
-                if let Ok(capture) = Capture::filter(&text) {
+                if let Ok(capture) = PatternExpr::filter(&text) {
                     capture.is_match(&line);
                 }
             }
@@ -302,7 +302,7 @@ mod tests {
                 format!("{first}{}{last}", literals.join(hole))
             };
             let regex = regex_automata::meta::Regex::new(&["^", &all(".+"), "$"].concat()).unwrap();
-            prop_assert_eq!(Capture::filter(&all("<_>")).unwrap().is_match(&line), regex.is_match(&line));
+            prop_assert_eq!(PatternExpr::filter(&all("<_>")).unwrap().is_match(&line), regex.is_match(&line));
         }
 
         #[test]

@@ -2,7 +2,7 @@
 //!
 //! These errors are sent between nodes, so they are plain data and do not wrap source errors.
 
-use millpond_base::class::Class;
+use millpond_base::class::ErrorClass;
 use millpond_base::id::ShardId;
 use millpond_base::versioned::VersionedError;
 use millpond_storage::segment::LostRange;
@@ -109,12 +109,12 @@ pub enum ParseCause {
 
 /// A side of a binary operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Side {
+pub enum OperandSide {
     Left,
     Right,
 }
 
-impl std::fmt::Display for Side {
+impl std::fmt::Display for OperandSide {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Left => "left",
@@ -175,7 +175,7 @@ pub enum QueryError {
     ManyToMany {
         /// The labels of the match group.
         group: String,
-        side: Side,
+        side: OperandSide,
         /// The labels of the first duplicate series.
         first: String,
         /// The labels of the second duplicate series.
@@ -266,17 +266,17 @@ pub enum QueryError {
 }
 
 impl QueryError {
-    /// Converts an error from decoding a message from another node. `reads` is the version that this node supports.
-    pub fn undecoded(what: &str, reads: u8, error: VersionedError) -> Self {
+    /// Converts an error from decoding a message from another node. `supported_version` is the version that this node supports.
+    pub fn from_decode_error(what: &str, supported_version: u8, error: VersionedError) -> Self {
         let (version, why) = match error {
-            VersionedError::Version { found, .. } => (found, format!("this node supports version {reads}")),
-            VersionedError::Undecodable(source) => (Some(reads), source.to_string()),
+            VersionedError::Version { found, .. } => (found, format!("this node supports version {supported_version}")),
+            VersionedError::Undecodable(source) => (Some(supported_version), source.to_string()),
         };
         Self::Codec { what: what.to_owned(), version, why }
     }
 
     /// Returns the error class, which tells the caller whether to retry.
-    pub fn class(&self) -> Class {
+    pub fn class(&self) -> ErrorClass {
         match self {
             Self::Parse { .. }
             | Self::Parameter { .. }
@@ -292,7 +292,7 @@ impl QueryError {
             | Self::TooManyNumbers { .. }
             | Self::Memory { .. }
             | Self::AnswerTooLarge { .. }
-            | Self::Removed { .. } => Class::Refuse,
+            | Self::Removed { .. } => ErrorClass::Refuse,
             Self::Storage { .. }
             | Self::Unavailable { .. }
             | Self::Busy { .. }
@@ -301,8 +301,8 @@ impl QueryError {
             | Self::TooManyQueries { .. }
             | Self::Deadline
             | Self::Cancelled
-            | Self::Codec { .. } => Class::Retry,
-            Self::Damaged { .. } => Class::Fatal,
+            | Self::Codec { .. } => ErrorClass::Retry,
+            Self::Damaged { .. } => ErrorClass::Fatal,
         }
     }
 }

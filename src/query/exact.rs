@@ -12,7 +12,7 @@ const SCALE: f64 = 1.0 / 18_446_744_073_709_551_616.0;
 
 /// An exact sum.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Sum {
+pub struct ExactSum {
     /// Scaled, non-overlapping, non-zero components in order of increasing magnitude.
     parts: Vec<f64>,
     /// The sum of the non-finite inputs, or 0 if there were none.
@@ -26,7 +26,7 @@ fn two_sum(a: f64, b: f64) -> (f64, f64) {
     (sum, (a - (sum - of_b)) + (b - of_b))
 }
 
-impl Sum {
+impl ExactSum {
     pub fn add(&mut self, number: f64) {
         if number.is_finite() { self.grow(number * SCALE) } else { self.beyond += number }
     }
@@ -92,21 +92,21 @@ impl Sum {
 }
 
 /// The range of magnitudes within which all products needed for a variance are exact.
-const SQUARED: (f64, f64) = (1e-100, 1e140);
+const EXACT_SQUARE_RANGE: (f64, f64) = (1e-100, 1e140);
 
 /// The count, sum and sum of squares of a set of values. Magnitudes below 1e-100 count as zero.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Moments {
+pub struct ExactMoments {
     count: u64,
-    sum: Sum,
-    squares: Sum,
+    sum: ExactSum,
+    squares: ExactSum,
 }
 
-impl Moments {
+impl ExactMoments {
     pub fn add(&mut self, number: f64) {
         self.count += 1;
-        if number.abs() <= SQUARED.1 {
-            let number = if number.abs() < SQUARED.0 { 0.0 } else { number };
+        if number.abs() <= EXACT_SQUARE_RANGE.1 {
+            let number = if number.abs() < EXACT_SQUARE_RANGE.0 { 0.0 } else { number };
             self.sum.add(number);
             self.squares.grow_product(number * SCALE, number * SCALE);
         } else {
@@ -126,7 +126,7 @@ impl Moments {
             return f64::NAN;
         }
         let count = self.count as f64;
-        let mut spread = Sum::default();
+        let mut spread = ExactSum::default();
         self.squares.parts.iter().for_each(|part| spread.grow_product(*part, count));
         for left in &self.sum.parts {
             self.sum.parts.iter().for_each(|right| spread.grow_product(-left, *right));
@@ -140,12 +140,12 @@ impl Moments {
 }
 
 /// Returns the smaller value. The result is NaN only if both are NaN.
-pub fn least(a: f64, b: f64) -> f64 {
+pub fn min_ignoring_nan(a: f64, b: f64) -> f64 {
     if a.is_nan() || (!b.is_nan() && b.total_cmp(&a).is_lt()) { b } else { a }
 }
 
 /// Returns the larger value. The result is NaN only if both are NaN.
-pub fn most(a: f64, b: f64) -> f64 {
+pub fn max_ignoring_nan(a: f64, b: f64) -> f64 {
     if a.is_nan() || (!b.is_nan() && b.total_cmp(&a).is_gt()) { b } else { a }
 }
 
@@ -155,15 +155,15 @@ mod tests {
 
     use super::*;
 
-    fn sum(numbers: &[f64]) -> Sum {
-        numbers.iter().fold(Sum::default(), |mut sum, number| {
+    fn sum(numbers: &[f64]) -> ExactSum {
+        numbers.iter().fold(ExactSum::default(), |mut sum, number| {
             sum.add(*number);
             sum
         })
     }
 
-    fn moments(numbers: &[f64]) -> Moments {
-        numbers.iter().fold(Moments::default(), |mut moments, number| {
+    fn moments(numbers: &[f64]) -> ExactMoments {
+        numbers.iter().fold(ExactMoments::default(), |mut moments, number| {
             moments.add(*number);
             moments
         })
@@ -203,10 +203,10 @@ mod tests {
 
     #[test]
     fn min_and_max_ignore_nan() {
-        assert_eq!((least(f64::NAN, 1.0), least(1.0, f64::NAN)), (1.0, 1.0));
-        assert_eq!((most(f64::NAN, 1.0), most(1.0, f64::NAN)), (1.0, 1.0));
-        assert!(least(f64::NAN, f64::NAN).is_nan() && most(f64::NAN, f64::NAN).is_nan());
-        assert_eq!((least(1.0, f64::NEG_INFINITY), most(-1.0, f64::INFINITY)), (f64::NEG_INFINITY, f64::INFINITY));
+        assert_eq!((min_ignoring_nan(f64::NAN, 1.0), min_ignoring_nan(1.0, f64::NAN)), (1.0, 1.0));
+        assert_eq!((max_ignoring_nan(f64::NAN, 1.0), max_ignoring_nan(1.0, f64::NAN)), (1.0, 1.0));
+        assert!(min_ignoring_nan(f64::NAN, f64::NAN).is_nan() && max_ignoring_nan(f64::NAN, f64::NAN).is_nan());
+        assert_eq!((min_ignoring_nan(1.0, f64::NEG_INFINITY), max_ignoring_nan(-1.0, f64::INFINITY)), (f64::NEG_INFINITY, f64::INFINITY));
     }
 
     fn number() -> impl Strategy<Value = f64> {
@@ -225,7 +225,7 @@ mod tests {
             parts in prop::collection::vec(0_usize..4, 20),
         ) {
             let shuffled: Vec<f64> = order.iter().filter_map(|at| numbers.get(*at)).copied().collect();
-            let (mut merged, mut spread) = (Sum::default(), Moments::default());
+            let (mut merged, mut spread) = (ExactSum::default(), ExactMoments::default());
             for part in 0..4 {
                 let own: Vec<f64> =
                     shuffled.iter().zip(&parts).filter(|(_, of)| **of == part).map(|(number, _)| *number).collect();
@@ -235,8 +235,8 @@ mod tests {
             prop_assert_eq!(bits(merged.value()), bits(sum(&numbers).value()));
             prop_assert_eq!(bits(spread.variance()), bits(moments(&numbers).variance()));
             let fold = |numbers: &[f64], step: fn(f64, f64) -> f64| numbers.iter().copied().fold(f64::NAN, step);
-            prop_assert_eq!(bits(fold(&numbers, least)), bits(fold(&shuffled, least)));
-            prop_assert_eq!(bits(fold(&numbers, most)), bits(fold(&shuffled, most)));
+            prop_assert_eq!(bits(fold(&numbers, min_ignoring_nan)), bits(fold(&shuffled, min_ignoring_nan)));
+            prop_assert_eq!(bits(fold(&numbers, max_ignoring_nan)), bits(fold(&shuffled, max_ignoring_nan)));
         }
 
         #[test]

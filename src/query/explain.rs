@@ -7,55 +7,55 @@ use std::time::Duration;
 use millpond_base::id::{NodeId, ShardId};
 use serde_json::{Map, Value, json};
 
-use super::answer::Took;
-use super::partial::{Considered, Made, Seen, Weighed};
-use super::plan::{Query, ShardRequest, Want};
+use super::responses::QueryTimings;
+use super::partial::{SkipCounts, ShardReadInfo, ScanStats, PruningStats};
+use super::plan::{Query, ShardRequest, ShardOperation};
 
 /// The statistics of one partial result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ShardPart {
+pub struct PartialStats {
     pub shard: ShardId,
     /// The index of the request among the query's shard requests.
     pub request: usize,
-    pub seen: Seen,
-    pub weighed: Weighed,
-    pub made: Made,
+    pub scanned: ScanStats,
+    pub pruning: PruningStats,
+    pub read_info: ShardReadInfo,
 }
 
 /// The execution details of a query.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Explained {
+pub struct QueryExplanation {
     query: String,
     /// The kind and log expression of each shard request.
     requests: Vec<(&'static str, String)>,
-    parts: Vec<ShardPart>,
+    parts: Vec<PartialStats>,
 }
 
 /// Statistics summed over partial results.
 #[derive(Clone, Default)]
-struct Sum {
+struct StatsTotals {
     parts: u64,
     /// The nodes that were read, and whether each was read as the leader.
     replicas: BTreeSet<(Option<NodeId>, bool)>,
-    seen: Seen,
-    weighed: Weighed,
-    times: Made,
+    scanned: ScanStats,
+    pruning: PruningStats,
+    times: ShardReadInfo,
 }
 
-impl Sum {
-    fn add(&mut self, part: &ShardPart) {
+impl StatsTotals {
+    fn add(&mut self, part: &PartialStats) {
         self.parts += 1;
-        self.seen.add(&part.seen);
-        self.weighed.add(&part.weighed);
-        self.times.add_times(&part.made);
-        self.replicas.insert((part.made.node, part.made.leads));
+        self.scanned.add(&part.scanned);
+        self.pruning.add(&part.pruning);
+        self.times.add_times(&part.read_info);
+        self.replicas.insert((part.read_info.node, part.read_info.leads));
     }
 
     fn fields(&self) -> Map<String, Value> {
-        let Weighed { segments, blocks, batches } = &self.weighed;
-        let Seen { records, bytes, chunks, head_chunks, compressed, .. } = self.seen;
+        let PruningStats { segments, blocks, batches } = &self.pruning;
+        let ScanStats { records, bytes, chunks, head_chunks, compressed, .. } = self.scanned;
         let mut skipped = Map::new();
-        for (kind, Considered { out_of_range, of_other_streams, hidden, beyond_limit, without_ids, .. }) in
+        for (kind, SkipCounts { out_of_range, of_other_streams, hidden, beyond_limit, without_ids, .. }) in
             [("segments", segments), ("blocks", blocks), ("batches", batches)]
         {
             for (why, count) in [
@@ -84,7 +84,7 @@ impl Sum {
     }
 }
 
-fn micros(microseconds: u64) -> Value {
+fn micros_as_seconds(microseconds: u64) -> Value {
     (microseconds as f64 / 1e6).into()
 }
 
@@ -93,47 +93,47 @@ fn seconds(duration: Duration) -> Value {
 }
 
 /// Returns the kind and log expression of a request.
-fn wanted(request: &ShardRequest) -> (&'static str, String) {
+fn describe_request(request: &ShardRequest) -> (&'static str, String) {
     match &request.want {
-        Want::Records(query) => ("records", query.logs.to_string()),
-        Want::Counts(query) => (if query.bytes { "bytes" } else { "counts" }, query.logs.to_string()),
-        Want::Numbers(query) => ("numbers", query.logs.to_string()),
-        Want::Streams(_) => ("streams", String::new()),
-        Want::Offsets(query) => ("offsets", query.logs.as_ref().map_or_else(String::new, ToString::to_string)),
-        Want::Overview(_) => ("overview", String::new()),
+        ShardOperation::Records(query) => ("records", query.logs.to_string()),
+        ShardOperation::Counts(query) => (if query.bytes { "bytes" } else { "counts" }, query.logs.to_string()),
+        ShardOperation::Numbers(query) => ("numbers", query.logs.to_string()),
+        ShardOperation::Streams(_) => ("streams", String::new()),
+        ShardOperation::Offsets(query) => ("offsets", query.logs.as_ref().map_or_else(String::new, ToString::to_string)),
+        ShardOperation::Overview(_) => ("overview", String::new()),
     }
 }
 
-impl Explained {
-    pub(super) fn new(query: &Query, requests: &[ShardRequest], parts: Vec<ShardPart>) -> Self {
+impl QueryExplanation {
+    pub(super) fn new(query: &Query, requests: &[ShardRequest], parts: Vec<PartialStats>) -> Self {
         let query = match query {
             Query::Logs(query) => query.logs.to_string(),
             Query::Metric(query) => query.expr.to_string(),
             Query::Streams(_) | Query::Overview(_) => String::new(),
         };
-        Self { query, requests: requests.iter().map(wanted).collect(), parts }
+        Self { query, requests: requests.iter().map(describe_request).collect(), parts }
     }
 
     /// Returns the `explain` JSON object. Times are in seconds, summed over each shard's partial results.
-    pub(super) fn json(&self, took: Took) -> Value {
-        let mut total = Sum::default();
-        let mut shards: BTreeMap<(usize, ShardId), Sum> = BTreeMap::new();
+    pub(super) fn json(&self, took: QueryTimings) -> Value {
+        let mut total = StatsTotals::default();
+        let mut shards: BTreeMap<(usize, ShardId), StatsTotals> = BTreeMap::new();
         for part in &self.parts {
             total.add(part);
             shards.entry((part.request, part.shard)).or_default().add(part);
         }
-        let shard = |((request, shard), sum): (&(usize, ShardId), &Sum)| {
+        let shard = |((request, shard), sum): (&(usize, ShardId), &StatsTotals)| {
             let role = |(node, leads): &(Option<NodeId>, bool)| json!({ "node": node.map(|node| node.0), "role": if *leads { "leader" } else { "replica" } });
-            let Made { asked, view, waited, scanned, .. } = sum.times;
+            let ShardReadInfo { asked, view, waited, scanned, .. } = sum.times;
             let mut fields = sum.fields();
             fields.insert("shard".to_owned(), shard.to_string().into());
             fields.insert("request".to_owned(), (*request).into());
             fields.insert("replicas".to_owned(), sum.replicas.iter().map(role).collect());
             let time = json!({
-                "askedSeconds": micros(asked),
-                "viewSeconds": micros(view),
-                "waitSeconds": micros(waited),
-                "scanSeconds": micros(scanned),
+                "askedSeconds": micros_as_seconds(asked),
+                "viewSeconds": micros_as_seconds(view),
+                "waitSeconds": micros_as_seconds(waited),
+                "scanSeconds": micros_as_seconds(scanned),
             });
             fields.insert("time".to_owned(), time);
             Value::Object(fields)
@@ -146,9 +146,9 @@ impl Explained {
             "shards": shards.iter().map(shard).collect::<Value>(),
             "time": {
                 "queueSeconds": seconds(took.queued),
-                "gatherSeconds": seconds(took.gathered),
-                "mergeSeconds": seconds(took.merged),
-                "totalSeconds": seconds(took.ran),
+                "gatherSeconds": seconds(took.gather),
+                "mergeSeconds": seconds(took.merge),
+                "totalSeconds": seconds(took.execution),
             },
         })
     }

@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 pub enum IpError {
     /// The argument is not an address, a range or a CIDR network.
     #[error("expected an address, a range such as 10.0.0.1-10.0.0.9 or a network such as 10.0.0.0/8")]
-    Form,
+    Syntax,
     /// The prefix is longer than the address.
     #[error("the prefix length exceeds {0}")]
     Prefix(u8),
@@ -30,10 +30,10 @@ impl IpRange {
     /// Parses `192.0.2.0`, `192.168.0.1-192.189.10.12` or `2001:db8::/32`. The host bits of a network are ignored.
     pub fn new(text: &str) -> Result<Self, IpError> {
         if let Some((address, length)) = text.split_once('/') {
-            return network(address.parse().map_err(|_| IpError::Form)?, length);
+            return network(address.parse().map_err(|_| IpError::Syntax)?, length);
         }
         let (first, last) = text.split_once('-').unwrap_or((text, text));
-        let address = |text: &str| text.parse::<IpAddr>().map_err(|_| IpError::Form);
+        let address = |text: &str| text.parse::<IpAddr>().map_err(|_| IpError::Syntax);
         match (address(first)?, address(last)?) {
             (IpAddr::V4(first), IpAddr::V4(last)) if first <= last => Ok(Self::V4(first, last)),
             (IpAddr::V6(first), IpAddr::V6(last)) if first <= last => Ok(Self::V6(first, last)),
@@ -42,12 +42,12 @@ impl IpRange {
     }
 
     /// Returns true if a label value contains an address in the range. The address may have a port or zone.
-    pub fn holds(&self, value: &str) -> bool {
-        self.is_in_line(value.as_bytes())
+    pub fn matches_value(&self, value: &str) -> bool {
+        self.matches_line(value.as_bytes())
     }
 
     /// Returns true if a line contains an address in the range.
-    pub fn is_in_line(&self, line: &[u8]) -> bool {
+    pub fn matches_line(&self, line: &[u8]) -> bool {
         match self {
             Self::V4(first, last) => runs(line, is_v4).any(|run| {
                 let run = run.trim_matches('.');
@@ -56,7 +56,7 @@ impl IpRange {
             }),
             Self::V6(first, last) => runs(line, is_v6).any(|run| {
                 run.matches(':').count() >= 2
-                    && lone(run).parse().is_ok_and(|found: Ipv6Addr| *first <= found && found <= *last)
+                    && trim_ipv6(run).parse().is_ok_and(|found: Ipv6Addr| *first <= found && found <= *last)
             }),
         }
     }
@@ -64,7 +64,7 @@ impl IpRange {
 
 fn network(address: IpAddr, length: &str) -> Result<IpRange, IpError> {
     let plain = length.bytes().all(|byte| byte.is_ascii_digit()) && (length == "0" || !length.starts_with('0'));
-    let length: u32 = if plain { length.parse().map_err(|_| IpError::Form)? } else { return Err(IpError::Form) };
+    let length: u32 = if plain { length.parse().map_err(|_| IpError::Syntax)? } else { return Err(IpError::Syntax) };
     match address {
         IpAddr::V4(address) if length <= 32 => {
             let host = u32::MAX.checked_shr(length).unwrap_or(0);
@@ -94,7 +94,7 @@ fn runs(line: &[u8], wanted: fn(u8) -> bool) -> impl Iterator<Item = &str> {
 }
 
 /// Trims surrounding dots, and a leading or trailing colon that is not part of `::`.
-fn lone(run: &str) -> &str {
+fn trim_ipv6(run: &str) -> &str {
     let run = run.trim_matches('.');
     let run = if run.starts_with("::") { run } else { run.strip_prefix(':').unwrap_or(run) };
     if run.ends_with("::") { run } else { run.strip_suffix(':').unwrap_or(run) }
@@ -126,7 +126,7 @@ mod tests {
             ("46.0.0.0/8", [false, false, true, false]),
             ("::/0", [false; 4]),
         ] {
-            assert_eq!(lines.map(|line| range(text).is_in_line(line.as_bytes())), want, "{text}");
+            assert_eq!(lines.map(|line| range(text).matches_line(line.as_bytes())), want, "{text}");
         }
     }
 
@@ -143,10 +143,10 @@ mod tests {
             ("10.0.0.1/32", vec!["10.0.0.1"], vec!["10.0.0.0", "10.0.0.2"]),
         ] {
             for value in inside {
-                assert!(range(text).holds(value), "{value} in {text}");
+                assert!(range(text).matches_value(value), "{value} in {text}");
             }
             for value in outside {
-                assert!(!range(text).holds(value), "{value} in {text}");
+                assert!(!range(text).matches_value(value), "{value} in {text}");
             }
         }
     }
@@ -161,28 +161,28 @@ mod tests {
             "(10.1.2.3)",
             "9 10.1.2.3",
         ] {
-            assert!(range("10.0.0.0/8").is_in_line(line.as_bytes()), "{line}");
+            assert!(range("10.0.0.0/8").matches_line(line.as_bytes()), "{line}");
         }
         for line in ["addr:fe80::1", "fe80::1%eth0", "[fe80::1]:443", "peer fe80::1: gone", "at fe80::1.", "fe80::"] {
-            assert!(range("fe80::/10").is_in_line(line.as_bytes()), "{line}");
+            assert!(range("fe80::/10").matches_line(line.as_bytes()), "{line}");
         }
         for line in ["10.1.2.3.4", "10.1.2", "10.1.2.256", "110.1.2.3", "10.1.2.03", "10..1.2.3", "2026-11-21T10:11:12"]
         {
-            assert!(!range("10.0.0.0/8").is_in_line(line.as_bytes()), "{line}");
+            assert!(!range("10.0.0.0/8").matches_line(line.as_bytes()), "{line}");
         }
-        assert!(!range("::/0").is_in_line(b"at 12:34:56 it said a:b:c"));
+        assert!(!range("::/0").matches_line(b"at 12:34:56 it said a:b:c"));
     }
 
     #[test]
     fn invalid_ranges_are_rejected() {
         for (text, want) in [
-            ("", IpError::Form),
-            ("x", IpError::Form),
-            ("10.0.0", IpError::Form),
-            ("10.0.0.1-", IpError::Form),
-            ("10.0.0.0/", IpError::Form),
-            ("10.0.0.0/+8", IpError::Form),
-            ("10.0.0.0/08", IpError::Form),
+            ("", IpError::Syntax),
+            ("x", IpError::Syntax),
+            ("10.0.0", IpError::Syntax),
+            ("10.0.0.1-", IpError::Syntax),
+            ("10.0.0.0/", IpError::Syntax),
+            ("10.0.0.0/+8", IpError::Syntax),
+            ("10.0.0.0/08", IpError::Syntax),
             ("10.0.0.0/33", IpError::Prefix(32)),
             ("::/129", IpError::Prefix(128)),
             ("10.0.0.9-10.0.0.1", IpError::Order),
@@ -201,10 +201,10 @@ mod tests {
         ) {
             for text in [text, close] {
                 if let Ok(range) = IpRange::new(&text) {
-                    range.is_in_line(&line);
+                    range.matches_line(&line);
                 }
-                range("0.0.0.0/0").holds(&text);
-                range("::/0").holds(&text);
+                range("0.0.0.0/0").matches_value(&text);
+                range("::/0").matches_value(&text);
             }
         }
 
@@ -219,7 +219,7 @@ mod tests {
                 (format!("{wide}/{long}"), true),
                 (format!("{other}/32"), false),
             ] {
-                prop_assert_eq!(range(&text).is_in_line(line.as_bytes()), want, "{}", text);
+                prop_assert_eq!(range(&text).matches_line(line.as_bytes()), want, "{}", text);
             }
         }
     }

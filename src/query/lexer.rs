@@ -1,6 +1,6 @@
 //! The LogQL lexer, which splits a query into tokens with positions.
 
-use super::ast::{Size, Span};
+use super::ast::{SizeLiteral, DurationLiteral};
 use super::error::{ParseCause, QueryError};
 use super::time;
 
@@ -23,7 +23,7 @@ pub(super) enum Token {
     /// The end of the text.
     End,
     /// A lexical error. It is always the last token, so the parser reports any earlier error first.
-    Wrong(ParseCause),
+    Error(ParseCause),
 }
 
 impl Token {
@@ -33,11 +33,11 @@ impl Token {
             Self::Name(name) => format!("{name:?}"),
             Self::Text(_) => "a string".to_owned(),
             Self::Number(number) => format!("number {number}"),
-            Self::Duration(nanoseconds) => format!("duration {}", Span(*nanoseconds)),
-            Self::Bytes(bytes) => format!("size {}", Size(*bytes)),
+            Self::Duration(nanoseconds) => format!("duration {}", DurationLiteral(*nanoseconds)),
+            Self::Bytes(bytes) => format!("size {}", SizeLiteral(*bytes)),
             Self::Flag(text) | Self::Symbol(text) => format!("{text:?}"),
             Self::End => "end of the query".to_owned(),
-            Self::Wrong(cause) => cause.to_string(),
+            Self::Error(cause) => cause.to_string(),
         }
     }
 }
@@ -51,7 +51,7 @@ pub(super) struct TextPosition {
 
 impl TextPosition {
     /// Returns a parse error at this position.
-    pub(super) fn refuse(self, cause: ParseCause) -> QueryError {
+    pub(super) fn error(self, cause: ParseCause) -> QueryError {
         QueryError::Parse { line: self.line, column: self.column, cause }
     }
 }
@@ -82,19 +82,19 @@ const FRACTION_DIGITS_MAX: usize = 18;
 
 struct Lexer<'a> {
     rest: &'a str,
-    place: TextPosition,
+    position: TextPosition,
 }
 
-/// Tokenizes a query. The last token is `End` or the first `Wrong`.
+/// Tokenizes a query. The last token is `End` or the first `Error`.
 pub(super) fn tokens(text: &str) -> Vec<(Token, TextPosition)> {
-    let mut lexer = Lexer { rest: text, place: TextPosition { line: 1, column: 1 } };
+    let mut lexer = Lexer { rest: text, position: TextPosition { line: 1, column: 1 } };
     let mut found = Vec::new();
     loop {
-        lexer.skip_blank();
-        let place = lexer.place;
-        let token = lexer.next().unwrap_or_else(Token::Wrong);
-        let last = matches!(token, Token::End | Token::Wrong(_));
-        found.push((token, place));
+        lexer.skip_whitespace();
+        let position = lexer.position;
+        let token = lexer.next().unwrap_or_else(Token::Error);
+        let last = matches!(token, Token::End | Token::Error(_));
+        found.push((token, position));
         if last {
             return found;
         }
@@ -110,9 +110,9 @@ impl Lexer<'_> {
         let c = self.rest.chars().next()?;
         self.rest = &self.rest[c.len_utf8()..];
         if c == '\n' {
-            self.place = TextPosition { line: self.place.line + 1, column: 1 };
+            self.position = TextPosition { line: self.position.line + 1, column: 1 };
         } else {
-            self.place.column += 1;
+            self.position.column += 1;
         }
         Some(c)
     }
@@ -129,7 +129,7 @@ impl Lexer<'_> {
     }
 
     /// Skips whitespace and `#` comments.
-    fn skip_blank(&mut self) {
+    fn skip_whitespace(&mut self) {
         loop {
             self.take_while(char::is_whitespace);
             if !self.rest.starts_with('#') {
@@ -151,10 +151,10 @@ impl Lexer<'_> {
                 if let Some(flag) = self.one_of(&FLAGS)
                     && !self.rest[flag.len()..].starts_with(is_name)
                 {
-                    return Ok(Token::Flag(self.pass(flag)));
+                    return Ok(Token::Flag(self.consume(flag)));
                 }
                 let symbol = self.one_of(&SYMBOLS).ok_or(ParseCause::Character(c))?;
-                Ok(Token::Symbol(self.pass(symbol)))
+                Ok(Token::Symbol(self.consume(symbol)))
             }
         }
     }
@@ -163,7 +163,7 @@ impl Lexer<'_> {
         known.iter().find(|word| self.rest.starts_with(**word)).copied()
     }
 
-    fn pass(&mut self, word: &'static str) -> &'static str {
+    fn consume(&mut self, word: &'static str) -> &'static str {
         for _ in word.chars() {
             self.take();
         }
@@ -276,7 +276,7 @@ mod tests {
 
     use super::*;
 
-    fn words(text: &str) -> Vec<Token> {
+    fn lex(text: &str) -> Vec<Token> {
         tokens(text).into_iter().map(|(token, _)| token).collect()
     }
 
@@ -296,54 +296,54 @@ mod tests {
             ("1.5KiB", Token::Bytes(1_536)),
             ("20.2MB", Token::Bytes(20_200_000)),
             ("18446744073709551615B", Token::Bytes(u64::MAX)),
-            ("5e", Token::Wrong(ParseCause::Duration("5e".into()))),
-            ("5EB", Token::Wrong(ParseCause::Size("5EB".into()))),
-            ("99999PB", Token::Wrong(ParseCause::Size("99999PB".into()))),
-            ("1.2.3KB", Token::Wrong(ParseCause::Size("1.2.3KB".into()))),
-            ("1e999", Token::Wrong(ParseCause::Number("1e999".into()))),
-            ("1.2.3", Token::Wrong(ParseCause::Number("1.2.3".into()))),
-            ("0xfffffffffffffffff", Token::Wrong(ParseCause::Number("0xfffffffffffffffff".into()))),
+            ("5e", Token::Error(ParseCause::Duration("5e".into()))),
+            ("5EB", Token::Error(ParseCause::Size("5EB".into()))),
+            ("99999PB", Token::Error(ParseCause::Size("99999PB".into()))),
+            ("1.2.3KB", Token::Error(ParseCause::Size("1.2.3KB".into()))),
+            ("1e999", Token::Error(ParseCause::Number("1e999".into()))),
+            ("1.2.3", Token::Error(ParseCause::Number("1.2.3".into()))),
+            ("0xfffffffffffffffff", Token::Error(ParseCause::Number("0xfffffffffffffffff".into()))),
         ] {
-            assert_eq!(words(text)[0], token, "{text}");
+            assert_eq!(lex(text)[0], token, "{text}");
         }
     }
 
     #[test]
     fn strings_support_go_escapes() {
         let text = |text: &str| Token::Text(text.to_owned());
-        assert_eq!(words(r#""a\"b\\\n\t\x41é\U0001F600\101""#)[0], text("a\"b\\\n\tA\u{e9}\u{1f600}A"));
-        assert_eq!(words("`a\\n\"\nb`")[0], text("a\\n\"\nb"));
+        assert_eq!(lex(r#""a\"b\\\n\t\x41é\U0001F600\101""#)[0], text("a\"b\\\n\tA\u{e9}\u{1f600}A"));
+        assert_eq!(lex("`a\\n\"\nb`")[0], text("a\\n\"\nb"));
         for open in ["\"a", "\"a\nb\"", "`a", "\"a\\"] {
-            assert_eq!(words(open), [Token::Wrong(ParseCause::OpenString)], "{open}");
+            assert_eq!(lex(open), [Token::Error(ParseCause::OpenString)], "{open}");
         }
         for wrong in [r#""\w""#, r#""\xZZ""#, r#""\ud800""#, r#""\xff""#, r#""\777""#] {
-            assert_eq!(words(wrong), [Token::Wrong(ParseCause::Escape)], "{wrong}");
+            assert_eq!(lex(wrong), [Token::Error(ParseCause::Escape)], "{wrong}");
         }
     }
 
     #[test]
     fn positions_count_lines_and_characters() {
-        let place = |line, column| TextPosition { line, column };
-        let found: Vec<TextPosition> = tokens("ä\u{301}").into_iter().map(|(_, place)| place).collect();
-        assert_eq!(found, [place(1, 1)]);
-        let found: Vec<TextPosition> = tokens("`é` a # x\r\n\n  b").into_iter().map(|(_, place)| place).collect();
-        assert_eq!(found, [place(1, 1), place(1, 5), place(3, 3), place(3, 4)]);
+        let position = |line, column| TextPosition { line, column };
+        let found: Vec<TextPosition> = tokens("ä\u{301}").into_iter().map(|(_, position)| position).collect();
+        assert_eq!(found, [position(1, 1)]);
+        let found: Vec<TextPosition> = tokens("`é` a # x\r\n\n  b").into_iter().map(|(_, position)| position).collect();
+        assert_eq!(found, [position(1, 1), position(1, 5), position(3, 3), position(3, 4)]);
     }
 
     proptest! {
         #[test]
         fn every_token_list_has_exactly_one_terminator(text in "\\PC{0,60}|[0-9a-zµ.+eBKi-]{0,20}") {
             let found = tokens(&text);
-            let ends = |token: &Token| matches!(token, Token::End | Token::Wrong(_));
+            let ends = |token: &Token| matches!(token, Token::End | Token::Error(_));
             prop_assert_eq!(found.iter().filter(|(token, _)| ends(token)).count(), 1);
             prop_assert!(ends(&found[found.len() - 1].0));
         }
 
         #[test]
         fn durations_and_sizes_round_trip(nanoseconds in 0..i64::MAX, bytes in any::<u64>(), scale in 0_usize..12) {
-            prop_assert_eq!(&words(&Span(nanoseconds).to_string())[0], &Token::Duration(nanoseconds));
+            prop_assert_eq!(&lex(&DurationLiteral(nanoseconds).to_string())[0], &Token::Duration(nanoseconds));
             let bytes = bytes % 1_000 * SIZES[scale].1 + u64::from(scale == 3);
-            prop_assert_eq!(&words(&Size(bytes).to_string())[0], &Token::Bytes(bytes));
+            prop_assert_eq!(&lex(&SizeLiteral(bytes).to_string())[0], &Token::Bytes(bytes));
         }
     }
 }

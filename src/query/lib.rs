@@ -3,7 +3,7 @@
 //!
 //! This module is independent of shard placement, clocks and networking.
 
-pub mod answer;
+pub mod responses;
 pub mod ast;
 pub mod capture;
 pub mod error;
@@ -16,7 +16,7 @@ pub mod merge;
 pub mod overview;
 pub mod parser;
 pub mod partial;
-pub mod pattern;
+pub mod filters;
 pub mod pipeline;
 pub mod plan;
 pub mod quantity;
@@ -26,8 +26,8 @@ pub mod scan;
 pub mod template;
 pub mod tenant_label;
 pub mod time;
-pub mod turns;
-pub mod written;
+pub mod scheduler;
+pub mod writer;
 
 pub use error::{ParseCause, QueryError};
-pub use scan::View;
+pub use scan::ShardView;

@@ -1,7 +1,7 @@
 //! Merges the shards' partial results into one result, independent of arrival order.
 //!
 //! Records are ordered by timestamp, shard and offset. Counts and samples are merged per series before any expression is evaluated, so
-//! sums, averages and extremes cover whole series. If a partial result was truncated, [`Gather::add`] returns the follow-up request.
+//! sums, averages and extremes cover whole series. If a partial result was truncated, [`ResultMerger::add`] returns the follow-up request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,20 +9,20 @@ use millpond_base::id::ShardId;
 use millpond_base::label::Labels;
 use millpond_base::limits::{QUERY_BYTES_MAX, QUERY_NUMBERS_MAX, SERIES_MAX};
 use millpond_base::mutant;
-use millpond_base::retention::Hidden;
+use millpond_base::retention::HiddenRecords;
 
 use super::ast::{MatchOp, RangeExpr, RangeOp};
 use super::error::QueryError;
-use super::evaluate::{Series, Value, When};
-use super::explain::{Explained, ShardPart};
-use super::overview::{Overseen, Overviewed};
-use super::partial::{CountSeries, FoldSeries, Found, FoundRecords, ITEM_BYTES, Pairs, Partial, Seen, pairs_bytes};
-use super::plan::{Direction, LogQuery, MetricQuery, NumberQuery, Points, Query, ShardRequest, Want, leaves};
-use super::range::{Folds, Keep, Windows};
+use super::evaluate::{Series, MetricValue, MetricEvaluator};
+use super::explain::{QueryExplanation, PartialStats};
+use super::overview::{OverviewMerger, OverviewResult};
+use super::partial::{CountSeries, FoldSeries, PartialData, PartialRecords, ITEM_BYTES, Pairs, PartialResult, ScanStats, pairs_bytes};
+use super::plan::{Direction, LogQuery, MetricQuery, UnwrapQuery, EvalPoints, Query, ShardRequest, ShardOperation, leaves};
+use super::range::{Folds, FoldKind, RangeEvaluator};
 
 /// A record in a query result.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AnswerRecord {
+pub struct ResultRecord {
     pub shard: ShardId,
     pub offset: u64,
     /// Nanoseconds since the Unix epoch.
@@ -39,11 +39,11 @@ pub struct AnswerRecord {
 
 /// The data of a query result.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Outcome {
+pub enum ResultData {
     /// Records, in the requested direction.
-    Records(Vec<AnswerRecord>),
+    Records(Vec<ResultRecord>),
     /// The series of a range query, sorted by labels.
-    Matrix(Points, Vec<Series>),
+    Matrix(EvalPoints, Vec<Series>),
     /// The values of an instant query, sorted by labels unless the query uses `sort`.
     Vector(i64, Vec<(Labels, f64)>),
     /// A timestamp and a scalar value.
@@ -53,54 +53,54 @@ pub enum Outcome {
     /// Label sets, sorted.
     Series(Vec<Labels>),
     /// The result of a stats, volume, detected fields or patterns query.
-    Overview(Overviewed),
+    Overview(OverviewResult),
 }
 
 /// A complete query result with its statistics.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Answer {
-    pub outcome: Outcome,
-    pub seen: Seen,
+pub struct QueryResult {
+    pub data: ResultData,
+    pub stats: ScanStats,
     /// The number of partial results that were merged.
     pub parts: u64,
     /// The shards that could not be read, with reasons. Empty unless the caller allowed partial results.
     pub missing: Vec<(ShardId, String)>,
     /// Execution details, if requested.
-    pub explained: Option<Explained>,
+    pub explanation: Option<QueryExplanation>,
 }
 
 type Counts = BTreeMap<Labels, Vec<(u32, u64)>>;
 
 /// The merged results for one range aggregation.
 #[derive(Debug)]
-enum Ranged {
+enum RangeAccumulator {
     Counts(Counts),
     /// Folds per series, all of the given kind.
-    Folds(Keep, BTreeMap<Labels, Folds>),
+    Folds(FoldKind, BTreeMap<Labels, Folds>),
 }
 
 #[derive(Debug)]
-enum State {
-    Records(Vec<AnswerRecord>),
+enum MergeState {
+    Records(Vec<ResultRecord>),
     /// One entry per shard request.
-    Ranges(Vec<Ranged>),
+    Ranges(Vec<RangeAccumulator>),
     Texts(BTreeSet<String>),
     Series(BTreeSet<Labels>),
-    Overview(Overseen),
+    Overview(OverviewMerger),
 }
 
 /// Merges the partial results of one query.
 #[derive(Debug)]
-pub struct Gather {
+pub struct ResultMerger {
     query: Query,
     tenant: Option<String>,
-    hidden: Vec<Hidden>,
+    hidden: Vec<HiddenRecords>,
     tenant_label: bool,
-    state: State,
-    seen: Seen,
+    state: MergeState,
+    stats: ScanStats,
     parts: u64,
     missing: Vec<(ShardId, String)>,
-    explained: Option<Vec<ShardPart>>,
+    partial_stats: Option<Vec<PartialStats>>,
     bytes: usize,
     /// The number of individually buffered samples.
     numbers: usize,
@@ -111,50 +111,50 @@ fn labels(pairs: Pairs) -> Labels {
 }
 
 /// Converts a shard's records into result records.
-pub fn records(shard: ShardId, found: FoundRecords) -> Vec<AnswerRecord> {
+pub fn records(shard: ShardId, found: PartialRecords) -> Vec<ResultRecord> {
     let streams: Vec<(std::sync::Arc<str>, Labels)> =
         found.streams.into_iter().map(|stream| (stream.tenant.into(), labels(stream.labels))).collect();
-    let answer = |record: super::partial::FoundRecord| {
+    let answer = |record: super::partial::PartialRecord| {
         let (tenant, labels) = streams[record.stream as usize].clone();
-        let super::partial::FoundRecord { offset, timestamp, line, metadata, parsed, .. } = record;
-        AnswerRecord { shard, offset, timestamp, tenant, labels, line, metadata, parsed }
+        let super::partial::PartialRecord { offset, timestamp, line, metadata, parsed, .. } = record;
+        ResultRecord { shard, offset, timestamp, tenant, labels, line, metadata, parsed }
     };
     found.records.into_iter().map(answer).collect()
 }
 
-fn key(direction: Direction, record: &AnswerRecord) -> (i64, u32, u64) {
-    let AnswerRecord { timestamp, shard: ShardId(shard), offset, .. } = record;
+fn key(direction: Direction, record: &ResultRecord) -> (i64, u32, u64) {
+    let ResultRecord { timestamp, shard: ShardId(shard), offset, .. } = record;
     match direction {
         Direction::Forward => (*timestamp, *shard, *offset),
         Direction::Backward => (!timestamp, !shard, !offset),
     }
 }
 
-impl Gather {
+impl ResultMerger {
     /// Creates an empty merger. Without a tenant, the query reads all tenants.
     pub fn new<'a>(query: Query, tenant: impl Into<Option<&'a str>>) -> Self {
         let tenant = tenant.into();
         let state = match &query {
-            Query::Logs(_) => State::Records(Vec::new()),
-            Query::Metric(_) => State::Ranges(query.requests(tenant).iter().map(Ranged::new).collect()),
-            Query::Streams(streams) if streams.want == super::plan::StreamsWant::Series => {
-                State::Series(BTreeSet::new())
+            Query::Logs(_) => MergeState::Records(Vec::new()),
+            Query::Metric(_) => MergeState::Ranges(query.requests(tenant).iter().map(RangeAccumulator::new).collect()),
+            Query::Streams(streams) if streams.want == super::plan::StreamsResultKind::Series => {
+                MergeState::Series(BTreeSet::new())
             }
-            Query::Streams(_) => State::Texts(BTreeSet::new()),
-            Query::Overview(overview) => State::Overview(Overseen::new(overview)),
+            Query::Streams(_) => MergeState::Texts(BTreeSet::new()),
+            Query::Overview(overview) => MergeState::Overview(OverviewMerger::new(overview)),
         };
         let (tenant, hidden) = (tenant.map(str::to_owned), Vec::new());
-        let (seen, missing) = (Seen::default(), Vec::new());
+        let (stats, missing) = (ScanStats::default(), Vec::new());
         Self {
             query,
             tenant,
             hidden,
             tenant_label: false,
             state,
-            seen,
+            stats,
             parts: 0,
             missing,
-            explained: None,
+            partial_stats: None,
             bytes: 0,
             numbers: 0,
         }
@@ -162,23 +162,23 @@ impl Gather {
 
     /// Sets whether the result includes execution details.
     #[must_use]
-    pub fn explaining(self, explain: bool) -> Self {
-        Self { explained: explain.then(Vec::new), ..self }
+    pub fn with_explain(self, explain: bool) -> Self {
+        Self { partial_stats: explain.then(Vec::new), ..self }
     }
 
     /// Sets the records to exclude. They are fixed once per query, so that all shards use the same retention cutoff.
     #[must_use]
-    pub fn hiding(self, hidden: Vec<Hidden>) -> Self {
+    pub fn with_hidden(self, hidden: Vec<HiddenRecords>) -> Self {
         Self { hidden, ..self }
     }
 
     /// Sets whether every stream gets the label `__tenant_id__`.
     #[must_use]
-    pub fn labeling_tenants(self, tenant_label: bool) -> Self {
+    pub fn with_tenant_label(self, tenant_label: bool) -> Self {
         Self { tenant_label, ..self }
     }
 
-    fn request(&self, want: Want) -> ShardRequest {
+    fn request(&self, want: ShardOperation) -> ShardRequest {
         ShardRequest { tenant: self.tenant.clone(), want, hidden: self.hidden.clone(), tenant_label: self.tenant_label }
     }
 
@@ -187,46 +187,46 @@ impl Gather {
         self.query.requests(self.tenant.as_deref()).into_iter().map(|request| self.request(request.want)).collect()
     }
 
-    /// Adds a shard's partial result for the request at index `request` in [`Gather::requests`]. If it was truncated and the rest could
+    /// Adds a shard's partial result for the request at index `request` in [`ResultMerger::requests`]. If it was truncated and the rest could
     /// affect the result, returns the follow-up request for the same shard.
     ///
     /// # Errors
     /// `QueryError::Memory` or `QueryError::TooManyNumbers` if a per-query limit is exceeded. `QueryError::Codec` if the partial result
     /// does not match the request.
-    pub fn add(&mut self, request: usize, partial: Partial) -> Result<Option<ShardRequest>, QueryError> {
-        let Partial { shard, seen, weighed, made, found, .. } = partial;
-        self.seen.add(&seen);
-        if let Some(parts) = &mut self.explained {
-            parts.push(ShardPart { shard, request, seen, weighed, made });
+    pub fn add(&mut self, request: usize, partial: PartialResult) -> Result<Option<ShardRequest>, QueryError> {
+        let PartialResult { shard, seen: scanned, weighed: pruning, made: read_info, found, .. } = partial;
+        self.stats.add(&scanned);
+        if let Some(parts) = &mut self.partial_stats {
+            parts.push(PartialStats { shard, request, scanned, pruning, read_info });
         }
         self.parts += 1;
         let mut next = None;
         match (&mut self.state, found) {
-            (State::Records(held), Found::Records(found)) => {
+            (MergeState::Records(held), PartialData::Records(found)) => {
                 let Query::Logs(query) = &self.query else { unreachable!("records are gathered for log queries") };
                 let after = add_records(held, shard, found, query)?;
                 self.bytes = held.iter().map(record_bytes).sum();
                 next = after.map(|after| LogQuery { after: Some(after), ..query.clone() });
             }
-            (State::Ranges(ranges), found @ (Found::Counts(_) | Found::Folds(_))) => {
+            (MergeState::Ranges(ranges), found @ (PartialData::Counts(_) | PartialData::Folds(_))) => {
                 let Query::Metric(query) = &self.query else { unreachable!("ranges are gathered for metric queries") };
                 let held = ranges.get_mut(request).ok_or_else(|| mismatch("has an unknown request index"))?;
                 let (bytes, numbers) = held.add(found, query.points.count)?;
                 self.bytes += bytes;
                 self.numbers += numbers;
             }
-            (State::Texts(held), Found::Texts(found)) => {
+            (MergeState::Texts(held), PartialData::Texts(found)) => {
                 self.bytes += found.iter().map(|text| text.len() + ITEM_BYTES).sum::<usize>();
                 held.extend(found);
             }
-            (State::Series(held), Found::Series(found)) => {
+            (MergeState::Series(held), PartialData::Series(found)) => {
                 self.bytes += found.iter().map(|set| pairs_bytes(set) + ITEM_BYTES).sum::<usize>();
                 held.extend(found.into_iter().map(labels));
             }
-            (State::Overview(held), found) => {
+            (MergeState::Overview(held), found) => {
                 self.bytes = held.add(found).ok_or_else(|| mismatch("has the wrong result type"))?;
             }
-            (State::Records(_) | State::Ranges(_) | State::Texts(_) | State::Series(_), _) => {
+            (MergeState::Records(_) | MergeState::Ranges(_) | MergeState::Texts(_) | MergeState::Series(_), _) => {
                 return Err(mismatch("has the wrong result type"));
             }
         }
@@ -236,7 +236,7 @@ impl Gather {
         if self.bytes > QUERY_BYTES_MAX {
             return Err(QueryError::Memory { max: QUERY_BYTES_MAX });
         }
-        Ok(next.map(|query| self.request(Want::Records(query))))
+        Ok(next.map(|query| self.request(ShardOperation::Records(query))))
     }
 
     /// Returns the memory used by the merged results, in bytes.
@@ -245,7 +245,7 @@ impl Gather {
     }
 
     /// Records a missing shard, if the caller allows partial results.
-    pub fn miss(&mut self, shard: ShardId, why: String) {
+    pub fn add_missing_shard(&mut self, shard: ShardId, why: String) {
         self.missing.push((shard, why));
     }
 
@@ -253,22 +253,22 @@ impl Gather {
     ///
     /// # Errors
     /// `QueryError::TooManySeries` or `QueryError::Memory` if a limit is exceeded, or an error from vector matching.
-    pub fn finish(mut self) -> Result<Answer, QueryError> {
-        let parts = self.explained.take();
-        let explained = parts.map(|parts| Explained::new(&self.query, &self.requests(), parts));
-        let outcome = match (self.state, &self.query) {
-            (State::Records(records), _) => Outcome::Records(records),
-            (State::Ranges(ranges), Query::Metric(query)) => metric(query, ranges)?,
-            (State::Ranges(_), Query::Logs(_) | Query::Streams(_) | Query::Overview(_)) => {
+    pub fn finish(mut self) -> Result<QueryResult, QueryError> {
+        let parts = self.partial_stats.take();
+        let explanation = parts.map(|parts| QueryExplanation::new(&self.query, &self.requests(), parts));
+        let data = match (self.state, &self.query) {
+            (MergeState::Records(records), _) => ResultData::Records(records),
+            (MergeState::Ranges(ranges), Query::Metric(query)) => metric(query, ranges)?,
+            (MergeState::Ranges(_), Query::Logs(_) | Query::Streams(_) | Query::Overview(_)) => {
                 unreachable!("ranges are gathered for metric queries")
             }
-            (State::Texts(texts), _) => Outcome::Texts(texts.into_iter().collect()),
-            (State::Series(series), _) => Outcome::Series(series.into_iter().collect()),
-            (State::Overview(overseen), _) => overseen.finish(),
+            (MergeState::Texts(texts), _) => ResultData::Texts(texts.into_iter().collect()),
+            (MergeState::Series(series), _) => ResultData::Series(series.into_iter().collect()),
+            (MergeState::Overview(overseen), _) => overseen.finish(),
         };
         let mut missing = self.missing;
         missing.sort();
-        Ok(Answer { outcome, seen: self.seen, parts: self.parts, missing, explained })
+        Ok(QueryResult { data, stats: self.stats, parts: self.parts, missing, explanation })
     }
 }
 
@@ -276,15 +276,15 @@ fn mismatch(why: &str) -> QueryError {
     QueryError::Codec { what: "partial result".to_owned(), version: None, why: format!("it {why}") }
 }
 
-pub(super) fn record_bytes(record: &AnswerRecord) -> usize {
+pub(super) fn record_bytes(record: &ResultRecord) -> usize {
     record.line.len() + pairs_bytes(&record.metadata) + pairs_bytes(&record.parsed) + ITEM_BYTES
 }
 
 /// Adds a shard's records. Returns the position to continue after, if its remaining records could be within the limit.
 fn add_records(
-    held: &mut Vec<AnswerRecord>,
+    held: &mut Vec<ResultRecord>,
     shard: ShardId,
-    found: FoundRecords,
+    found: PartialRecords,
     query: &LogQuery,
 ) -> Result<Option<(i64, u64)>, QueryError> {
     let complete = found.complete;
@@ -328,20 +328,20 @@ fn add_counts(held: &mut Counts, series: CountSeries) {
     }
 }
 
-impl Ranged {
+impl RangeAccumulator {
     fn new(request: &ShardRequest) -> Self {
         match &request.want {
-            Want::Numbers(NumberQuery { keep, .. }) => Self::Folds(*keep, BTreeMap::new()),
-            Want::Counts(_) | Want::Records(_) | Want::Streams(_) | Want::Offsets(_) | Want::Overview(_) => {
+            ShardOperation::Numbers(UnwrapQuery { keep, .. }) => Self::Folds(*keep, BTreeMap::new()),
+            ShardOperation::Counts(_) | ShardOperation::Records(_) | ShardOperation::Streams(_) | ShardOperation::Offsets(_) | ShardOperation::Overview(_) => {
                 Self::Counts(Counts::new())
             }
         }
     }
 
     /// Adds a shard's results. Returns their size in bytes and their number of individually buffered samples.
-    fn add(&mut self, found: Found, points: u32) -> Result<(usize, usize), QueryError> {
+    fn add(&mut self, found: PartialData, points: u32) -> Result<(usize, usize), QueryError> {
         match (self, found) {
-            (Self::Counts(held), Found::Counts(found)) => {
+            (Self::Counts(held), PartialData::Counts(found)) => {
                 let bytes = found.iter().map(|series| series.points.len() * 16 + ITEM_BYTES).sum();
                 if found.iter().flat_map(|series| &series.points).any(|(point, _)| *point >= points) {
                     return Err(mismatch("has points outside the requested range"));
@@ -349,14 +349,14 @@ impl Ranged {
                 found.into_iter().for_each(|series| add_counts(held, series));
                 Ok((bytes, 0))
             }
-            (Self::Folds(keep, held), Found::Folds(found)) => {
+            (Self::Folds(keep, held), PartialData::Folds(found)) => {
                 let folds = found.iter().flat_map(|series| &series.folds);
-                if folds.clone().any(|((first, past), fold)| first >= past || *past > points || fold.keep() != *keep) {
+                if folds.clone().any(|((first, past), fold)| first >= past || *past > points || fold.kind() != *keep) {
                     return Err(mismatch("has points or an aggregation that were not requested"));
                 }
                 let folds = folds.map(|(_, fold)| fold);
                 let bytes = folds.clone().map(|fold| fold.bytes()).sum::<usize>() + found.len() * ITEM_BYTES;
-                let numbers = folds.map(|fold| fold.numbers()).sum();
+                let numbers = folds.map(|fold| fold.buffered_samples()).sum();
                 found.into_iter().for_each(|series| add_folds(held, series));
                 Ok((bytes, numbers))
             }
@@ -365,13 +365,13 @@ impl Ranged {
     }
 
     /// Computes the series of the range aggregation and subtracts their size from the memory allowance `left`.
-    fn series(self, range: &RangeExpr, points: Points, left: &mut usize) -> Result<Vec<Series>, QueryError> {
-        let windows = Windows { op: range.op, parameter: range.parameter, window: range.window, points };
+    fn series(self, range: &RangeExpr, points: EvalPoints, left: &mut usize) -> Result<Vec<Series>, QueryError> {
+        let windows = RangeEvaluator { op: range.op, parameter: range.parameter, window: range.window, points };
         if range.op == RangeOp::AbsentOverTime {
             let present: BTreeSet<u32> = match self {
                 Self::Counts(counts) => counts.into_values().flatten().map(|(point, _)| point).collect(),
                 Self::Folds(_, folds) => {
-                    let values = folds.into_values().flat_map(|folds| windows.folded(folds));
+                    let values = folds.into_values().flat_map(|folds| windows.evaluate_folds(folds));
                     values.map(|(point, _)| point).collect()
                 }
             };
@@ -379,10 +379,10 @@ impl Ranged {
         }
         let series: Box<dyn Iterator<Item = Series>> = match self {
             Self::Counts(counts) => {
-                Box::new(counts.into_iter().map(|(labels, counts)| Series { labels, points: windows.counted(counts) }))
+                Box::new(counts.into_iter().map(|(labels, counts)| Series { labels, points: windows.evaluate_counts(counts) }))
             }
             Self::Folds(_, folds) => {
-                Box::new(folds.into_iter().map(|(labels, folds)| Series { labels, points: windows.folded(folds) }))
+                Box::new(folds.into_iter().map(|(labels, folds)| Series { labels, points: windows.evaluate_folds(folds) }))
             }
         };
         let mut all = Vec::new();
@@ -408,62 +408,62 @@ fn add_folds(held: &mut BTreeMap<Labels, Folds>, series: FoldSeries) {
 /// Returns the labels for `absent_over_time`: those whose only matcher is an equality.
 fn equal_labels(range: &RangeExpr) -> Labels {
     let matchers = &range.logs.matchers;
-    let alone = |name: &str| matchers.iter().filter(|matcher| matcher.name == name).count() == 1;
-    let equal = matchers.iter().filter(|matcher| matcher.op == MatchOp::Equal && alone(&matcher.name));
+    let is_unique = |name: &str| matchers.iter().filter(|matcher| matcher.name == name).count() == 1;
+    let equal = matchers.iter().filter(|matcher| matcher.op == MatchOp::Equal && is_unique(&matcher.name));
     Labels::new(equal.map(|matcher| (matcher.name.as_str(), matcher.value.as_str())))
 }
 
-fn metric(query: &MetricQuery, ranges: Vec<Ranged>) -> Result<Outcome, QueryError> {
+fn metric(query: &MetricQuery, ranges: Vec<RangeAccumulator>) -> Result<ResultData, QueryError> {
     let MetricQuery { points, instant, .. } = *query;
-    let when = When { points, instant };
+    let when = MetricEvaluator { points, instant };
     let mut left = QUERY_BYTES_MAX;
     let series = leaves(&query.expr).into_iter().zip(ranges);
     let series = series.map(|(leaf, ranged)| ranged.series(leaf.range, query.points_of(leaf.range), &mut left));
     let series = series.collect::<Result<Vec<_>, _>>()?;
     let series = match when.evaluate(&query.expr, &mut series.into_iter())? {
-        Value::Scalar(value) if instant => return Ok(Outcome::Scalar(points.start, value)),
-        Value::Scalar(value) => vec![when.constant(value)],
-        Value::Vector(series) => series,
+        MetricValue::Scalar(value) if instant => return Ok(ResultData::Scalar(points.start, value)),
+        MetricValue::Scalar(value) => vec![when.constant(value)],
+        MetricValue::Vector(series) => series,
     };
     if series.len() > SERIES_MAX {
         return Err(QueryError::TooManySeries { max: SERIES_MAX });
     }
     if !instant {
-        return Ok(Outcome::Matrix(points, series));
+        return Ok(ResultData::Matrix(points, series));
     }
     let values = series.into_iter().map(|series| (series.labels, series.points[0].1)).collect();
-    Ok(Outcome::Vector(points.start, values))
+    Ok(ResultData::Vector(points.start, values))
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::ast::Unwrap;
-    use super::super::partial::{Made, Weighed};
+    use super::super::partial::{ShardReadInfo, PruningStats};
     use super::super::range::{Fold, Sample};
     use super::*;
-    use crate::ast::{Convert, LogExpr, Matcher, MetricExpr};
+    use crate::ast::{UnwrapConversion, LogExpr, Matcher, MetricExpr};
 
-    fn gather(op: RangeOp) -> Gather {
-        let unwrap = Unwrap { label: "n".into(), convert: Convert::Number, filters: Vec::new() };
+    fn gather(op: RangeOp) -> ResultMerger {
+        let unwrap = Unwrap { label: "n".into(), convert: UnwrapConversion::Number, filters: Vec::new() };
         let range = RangeExpr { unwrap: Some(unwrap), ..RangeExpr::new(op, LogExpr::default(), 10) };
-        let points = Points { start: 0, step: 1, count: 4 };
+        let points = EvalPoints { start: 0, step: 1, count: 4 };
         let query = MetricQuery { expr: MetricExpr::Range(range), points, instant: false };
-        Gather::new(Query::Metric(query), "t")
+        ResultMerger::new(Query::Metric(query), "t")
     }
 
-    fn part(shard: u32, found: Found) -> Partial {
-        Partial {
+    fn part(shard: u32, found: PartialData) -> PartialResult {
+        PartialResult {
             shard: ShardId(shard),
             end: 0,
-            seen: Seen::default(),
-            weighed: Weighed::default(),
-            made: Made::default(),
+            seen: ScanStats::default(),
+            weighed: PruningStats::default(),
+            made: ShardReadInfo::default(),
             found,
         }
     }
 
-    fn folds(folds: Vec<((u32, u32), Fold)>) -> Found {
-        Found::Folds(vec![FoldSeries { labels: vec![("a".into(), "b".into())], folds }])
+    fn folds(folds: Vec<((u32, u32), Fold)>) -> PartialData {
+        PartialData::Folds(vec![FoldSeries { labels: vec![("a".into(), "b".into())], folds }])
     }
 
     #[test]
@@ -483,7 +483,7 @@ mod tests {
     #[test]
     fn a_partial_result_that_does_not_match_the_request_is_rejected() {
         for found in [
-            Found::Counts(Vec::new()),
+            PartialData::Counts(Vec::new()),
             folds(vec![((0, 1), Fold::Presence)]),
             folds(vec![((0, 5), Fold::Least(1.0))]),
             folds(vec![((2, 2), Fold::Least(1.0))]),

@@ -8,9 +8,9 @@ use millpond_base::limits::PARTIAL_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::error::QueryError;
-use super::overview::OverviewFound;
+use super::overview::PartialOverview;
 use super::plan::{decode, encode};
-use super::range::{Fold, Run};
+use super::range::{Fold, PointRange};
 
 /// Name-value pairs as sent between nodes. Labels are sorted by name.
 pub type Pairs = Vec<(String, String)>;
@@ -29,8 +29,8 @@ pub(super) fn pairs(labels: &Labels) -> Pairs {
 
 /// A record that matched the query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FoundRecord {
-    /// An index into [`FoundRecords::streams`].
+pub struct PartialRecord {
+    /// An index into [`PartialRecords::streams`].
     pub stream: u32,
     pub offset: u64,
     /// Nanoseconds since the Unix epoch.
@@ -45,18 +45,18 @@ pub struct FoundRecord {
 
 /// The stream of a matching record, with its labels after the pipeline has run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FoundStream {
+pub struct PartialStream {
     pub tenant: String,
     pub labels: Pairs,
 }
 
 /// Matching records and their streams.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FoundRecords {
+pub struct PartialRecords {
     /// The distinct streams.
-    pub streams: Vec<FoundStream>,
+    pub streams: Vec<PartialStream>,
     /// The records, in the requested order.
-    pub records: Vec<FoundRecord>,
+    pub records: Vec<PartialRecord>,
     /// False if the result was truncated before reaching the limit. The caller then continues after the last record.
     pub complete: bool,
     /// For reads by offset, the offset to continue from. All matching records before it are included.
@@ -76,13 +76,13 @@ pub struct CountSeries {
 pub struct FoldSeries {
     pub labels: Pairs,
     /// The partial aggregate for each range of points, in ascending order.
-    pub folds: Vec<(Run, Fold)>,
+    pub folds: Vec<(PointRange, Fold)>,
 }
 
 /// The data of a partial result.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Found {
-    Records(FoundRecords),
+pub enum PartialData {
+    Records(PartialRecords),
     /// Counts per series, sorted by labels.
     Counts(Vec<CountSeries>),
     /// Partial aggregates per series, sorted by labels.
@@ -92,12 +92,12 @@ pub enum Found {
     /// Label sets.
     Series(BTreeSet<Pairs>),
     /// The result of a volume, fields or patterns request.
-    Overview(OverviewFound),
+    Overview(PartialOverview),
 }
 
 /// Statistics on the data that a scan read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seen {
+pub struct ScanStats {
     /// Records that matched the time range and stream selector.
     pub records: u64,
     /// The uncompressed size of the blocks that contain those records.
@@ -118,10 +118,10 @@ pub struct Seen {
     pub compressed: u64,
 }
 
-impl Seen {
+impl ScanStats {
     /// Adds another shard's statistics.
     pub fn add(&mut self, more: &Self) {
-        add_up([
+        saturating_add_all([
             (&mut self.records, more.records),
             (&mut self.bytes, more.bytes),
             (&mut self.chunks, more.chunks),
@@ -136,7 +136,7 @@ impl Seen {
 }
 
 /// Adds each value to its sum. Saturates, because values from other nodes are untrusted.
-fn add_up<const N: usize>(sums: [(&mut u64, u64); N]) {
+fn saturating_add_all<const N: usize>(sums: [(&mut u64, u64); N]) {
     for (sum, more) in sums {
         *sum = sum.saturating_add(more);
     }
@@ -144,7 +144,7 @@ fn add_up<const N: usize>(sums: [(&mut u64, u64); N]) {
 
 /// Counts the segments, blocks or batches that a scan considered, and those it skipped by reason. Each is counted under at most one reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Considered {
+pub struct SkipCounts {
     /// The total number considered.
     pub all: u64,
     /// Skipped as outside the time or offset range.
@@ -159,9 +159,9 @@ pub struct Considered {
     pub without_ids: u64,
 }
 
-impl Considered {
+impl SkipCounts {
     fn add(&mut self, more: &Self) {
-        add_up([
+        saturating_add_all([
             (&mut self.all, more.all),
             (&mut self.out_of_range, more.out_of_range),
             (&mut self.of_other_streams, more.of_other_streams),
@@ -175,14 +175,14 @@ impl Considered {
 /// Pruning statistics of a scan. A segment counts as skipped if all of its blocks are. Its reason is `hidden` if that applies to any block,
 /// and otherwise `of_other_streams` if that applies to any block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Weighed {
-    pub segments: Considered,
-    pub blocks: Considered,
+pub struct PruningStats {
+    pub segments: SkipCounts,
+    pub blocks: SkipCounts,
     /// Batches in the head.
-    pub batches: Considered,
+    pub batches: SkipCounts,
 }
 
-impl Weighed {
+impl PruningStats {
     pub fn add(&mut self, more: &Self) {
         self.segments.add(&more.segments);
         self.blocks.add(&more.blocks);
@@ -192,7 +192,7 @@ impl Weighed {
 
 /// The replica that produced a partial result, and its timings in microseconds. The scan has no clock, so its caller fills this in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Made {
+pub struct ShardReadInfo {
     /// The node whose replica was read.
     pub node: Option<NodeId>,
     /// Whether the replica was read as the leader.
@@ -207,10 +207,10 @@ pub struct Made {
     pub scanned: u64,
 }
 
-impl Made {
+impl ShardReadInfo {
     /// Adds the timings of another partial result.
     pub fn add_times(&mut self, more: &Self) {
-        add_up([
+        saturating_add_all([
             (&mut self.asked, more.asked),
             (&mut self.view, more.view),
             (&mut self.waited, more.waited),
@@ -221,38 +221,38 @@ impl Made {
 
 /// One shard's partial result.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Partial {
+pub struct PartialResult {
     pub shard: ShardId,
     /// The shard's end offset (exclusive). The scan covered all records before it.
     pub end: u64,
-    pub seen: Seen,
-    pub weighed: Weighed,
-    pub made: Made,
-    pub found: Found,
+    pub seen: ScanStats,
+    pub weighed: PruningStats,
+    pub made: ShardReadInfo,
+    pub found: PartialData,
 }
 
-impl Partial {
+impl PartialResult {
     /// Estimates the memory used by the result.
     pub fn bytes(&self) -> usize {
         let set = |pairs: &Pairs| pairs_bytes(pairs) + ITEM_BYTES;
         match &self.found {
-            Found::Records(found) => {
+            PartialData::Records(found) => {
                 let records = found.records.iter();
                 let records =
                     records.map(|record| record.line.len() + set(&record.metadata) + pairs_bytes(&record.parsed));
                 records.sum::<usize>() + found.streams.iter().map(|stream| set(&stream.labels)).sum::<usize>()
             }
-            Found::Counts(series) => {
+            PartialData::Counts(series) => {
                 series.iter().map(|series| series.points.len() * size_of::<(u32, u64)>() + set(&series.labels)).sum()
             }
-            Found::Folds(series) => {
+            PartialData::Folds(series) => {
                 let folds = |series: &FoldSeries| series.folds.iter().map(|(_, fold)| fold.bytes()).sum::<usize>();
                 series.iter().map(|series| folds(series) + set(&series.labels)).sum()
             }
-            Found::Texts(texts) => texts.iter().map(|text| text.len() + ITEM_BYTES).sum(),
-            Found::Series(sets) => sets.iter().map(set).sum(),
+            PartialData::Texts(texts) => texts.iter().map(|text| text.len() + ITEM_BYTES).sum(),
+            PartialData::Series(sets) => sets.iter().map(set).sum(),
             // An overview is small and has many parts, so use its encoded size as the estimate.
-            Found::Overview(found) => encode(found).len(),
+            PartialData::Overview(found) => encode(found).len(),
         }
     }
 
@@ -270,7 +270,7 @@ impl Partial {
     /// Decodes a result from another node. Fails with `QueryError::Codec` if it is invalid or has another version.
     pub fn decode(bytes: &[u8]) -> Result<Self, QueryError> {
         let partial: Self = decode("partial result", bytes)?;
-        if let Found::Records(found) = &partial.found
+        if let PartialData::Records(found) = &partial.found
             && found.records.iter().any(|record| record.stream as usize >= found.streams.len())
         {
             let why = "a record has an invalid stream index".to_owned();
@@ -286,15 +286,15 @@ mod tests {
 
     #[test]
     fn adding_statistics_saturates() {
-        let absurd = Seen { records: u64::MAX, compressed: u64::MAX - 1, ..Seen::default() };
-        let mut seen = Seen { bytes: 3, ..absurd };
-        seen.add(&Seen { bytes: 4, ..absurd });
-        assert_eq!(seen, Seen { records: u64::MAX, compressed: u64::MAX, bytes: 7, ..Seen::default() });
-        let blocks = Considered { all: u64::MAX, hidden: 1, ..Considered::default() };
-        let mut weighed = Weighed { blocks, ..Weighed::default() };
+        let absurd = ScanStats { records: u64::MAX, compressed: u64::MAX - 1, ..ScanStats::default() };
+        let mut seen = ScanStats { bytes: 3, ..absurd };
+        seen.add(&ScanStats { bytes: 4, ..absurd });
+        assert_eq!(seen, ScanStats { records: u64::MAX, compressed: u64::MAX, bytes: 7, ..ScanStats::default() });
+        let blocks = SkipCounts { all: u64::MAX, hidden: 1, ..SkipCounts::default() };
+        let mut weighed = PruningStats { blocks, ..PruningStats::default() };
         weighed.add(&weighed.clone());
-        assert_eq!(weighed.blocks, Considered { hidden: 2, ..blocks });
-        let mut made = Made { asked: u64::MAX, view: 1, ..Made::default() };
+        assert_eq!(weighed.blocks, SkipCounts { hidden: 2, ..blocks });
+        let mut made = ShardReadInfo { asked: u64::MAX, view: 1, ..ShardReadInfo::default() };
         made.add_times(&made.clone());
         assert_eq!((made.asked, made.view), (u64::MAX, 2));
     }

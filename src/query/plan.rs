@@ -8,8 +8,8 @@
 
 use std::ops::RangeInclusive;
 
-use millpond_base::limits::{POINTS_MAX, QUERY_RANGES_MAX, RECORDS_PER_ANSWER, STEPS_MAX};
-use millpond_base::retention::Hidden;
+use millpond_base::limits::{POINTS_MAX, QUERY_RANGES_MAX, RECORDS_PER_RESULT, STEPS_MAX};
+use millpond_base::retention::HiddenRecords;
 use millpond_base::versioned;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -17,10 +17,10 @@ use serde::{Deserialize, Serialize};
 use super::ast::{AggregateOp, Expr, Grouping, LogExpr, Matcher, MetricExpr, RangeExpr, RangeOp, Stage, Unwrap};
 use super::error::QueryError;
 use super::lexer::TextPosition;
-use super::overview::{Overview, OverviewWant};
+use super::overview::{OverviewQuery, OverviewOperation};
 use super::parser;
-use super::pipeline::{Pipeline, Unwrapped};
-use super::range::Keep;
+use super::pipeline::{Pipeline, CompiledUnwrap};
+use super::range::FoldKind;
 
 const VERSION: u8 = 3;
 const SECOND: i64 = 1_000_000_000;
@@ -65,7 +65,7 @@ pub struct LogQuery {
 
 /// The evaluation times of a metric query: `start`, `start + step` and so on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Points {
+pub struct EvalPoints {
     pub start: i64,
     /// Always positive.
     pub step: i64,
@@ -73,7 +73,7 @@ pub struct Points {
     pub count: u32,
 }
 
-impl Points {
+impl EvalPoints {
     /// Returns the time of the point with the given index.
     pub fn at(&self, point: u32) -> i64 {
         self.start.saturating_add(self.step.saturating_mul(i64::from(point)))
@@ -82,11 +82,11 @@ impl Points {
     /// Shifts the points into the past by `offset`. Returns `None` on overflow.
     fn earlier(&self, offset: i64) -> Option<Self> {
         let points = Self { start: self.start.checked_sub(offset)?, ..*self };
-        points.are_sound().then_some(points)
+        points.is_valid().then_some(points)
     }
 
     /// Returns true if the step is positive, the count is within limits, and no time overflows.
-    pub(super) fn are_sound(&self) -> bool {
+    pub(super) fn is_valid(&self) -> bool {
         let steps = self.step.checked_mul(i64::from(self.count) - 1);
         let known = self.step > 0 && self.count > 0 && self.count as usize <= POINTS_MAX;
         known && steps.is_some_and(|steps| self.start.checked_add(steps).is_some())
@@ -98,7 +98,7 @@ impl Points {
     }
 
     /// Returns the time range covered by the windows of all points.
-    pub fn reach(&self, window: i64) -> RangeInclusive<i64> {
+    pub fn covered_range(&self, window: i64) -> RangeInclusive<i64> {
         self.start.saturating_sub(window).saturating_add(1)..=self.end()
     }
 }
@@ -107,7 +107,7 @@ impl Points {
 #[derive(Clone, Debug, PartialEq)]
 pub struct MetricQuery {
     pub expr: MetricExpr,
-    pub points: Points,
+    pub points: EvalPoints,
     /// Whether this is an instant query, which has a single point.
     pub instant: bool,
 }
@@ -120,28 +120,28 @@ pub struct CountQuery {
     pub bytes: bool,
     /// The window length, always positive.
     pub window: i64,
-    pub points: Points,
+    pub points: EvalPoints,
     /// If `None`, series are grouped by all labels and metadata fields.
     pub grouping: Option<Grouping>,
 }
 
 /// A request to aggregate unwrapped values per series in sliding windows.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct NumberQuery {
+pub struct UnwrapQuery {
     pub logs: LogExpr,
     pub unwrap: Unwrap,
     /// The kind of partial aggregate to compute.
-    pub keep: Keep,
+    pub keep: FoldKind,
     /// The window length, always positive.
     pub window: i64,
-    pub points: Points,
+    pub points: EvalPoints,
     /// If `None`, series are grouped by all labels and metadata fields.
     pub grouping: Option<Grouping>,
 }
 
 /// The kind of result of a [`StreamsQuery`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum StreamsWant {
+pub enum StreamsResultKind {
     /// Label names.
     Names,
     /// The values of one label.
@@ -153,7 +153,7 @@ pub enum StreamsWant {
 /// A query for the streams that have records in [start, end), at the precision of block summaries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamsQuery {
-    pub want: StreamsWant,
+    pub want: StreamsResultKind,
     /// A stream must match any of these selectors. If empty, all streams match.
     pub selectors: Vec<Vec<Matcher>>,
     pub start: i64,
@@ -162,9 +162,9 @@ pub struct StreamsQuery {
 
 impl StreamsQuery {
     /// Parses each of `selectors` as a stream selector.
-    pub(super) fn new(want: StreamsWant, selectors: &[&str], start: i64, end: i64) -> Result<Self, QueryError> {
+    pub(super) fn new(want: StreamsResultKind, selectors: &[&str], start: i64, end: i64) -> Result<Self, QueryError> {
         if end < start {
-            return Err(parameter("end", end, "a time at or after start"));
+            return Err(invalid_parameter("end", end, "a time at or after start"));
         }
         let selectors = selectors.iter().map(|text| parser::parse_selector(text)).collect::<Result<_, _>>()?;
         Ok(Self { want, selectors, start, end })
@@ -184,19 +184,19 @@ pub struct OffsetQuery {
 
 /// The operation that a shard request performs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Want {
+pub enum ShardOperation {
     /// Records by time.
     Records(LogQuery),
     /// Counts over time.
     Counts(CountQuery),
     /// Aggregates of unwrapped values over time.
-    Numbers(NumberQuery),
+    Numbers(UnwrapQuery),
     /// Labels and series.
     Streams(StreamsQuery),
     /// Records by offset.
     Offsets(OffsetQuery),
     /// Volume, detected fields or patterns.
-    Overview(OverviewWant),
+    Overview(OverviewOperation),
 }
 
 /// A request to one shard.
@@ -204,10 +204,10 @@ pub enum Want {
 pub struct ShardRequest {
     /// The tenant, or several as `a|b` (tenant names cannot contain `|`). `None` means all tenants, for operators and repair.
     pub tenant: Option<String>,
-    pub want: Want,
+    pub want: ShardOperation,
     /// Records to exclude even if they match.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub hidden: Vec<Hidden>,
+    pub hidden: Vec<HiddenRecords>,
     /// Whether streams get the label `__tenant_id__`. Versions that predate `Level::TENANT_LABEL` reject a request that sets it.
     #[serde(default, skip_serializing)]
     pub tenant_label: bool,
@@ -218,7 +218,7 @@ pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
 }
 
 pub(super) fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, QueryError> {
-    versioned::decode(VERSION, bytes).map_err(|error| QueryError::undecoded(what, VERSION, error))
+    versioned::decode(VERSION, bytes).map_err(|error| QueryError::from_decode_error(what, VERSION, error))
 }
 
 impl ShardRequest {
@@ -233,17 +233,17 @@ impl ShardRequest {
     pub fn decode(bytes: &[u8]) -> Result<Self, QueryError> {
         let request: Self = decode("request", bytes)?;
         let windows = match &request.want {
-            Want::Counts(CountQuery { window, points, .. }) | Want::Numbers(NumberQuery { window, points, .. }) => {
+            ShardOperation::Counts(CountQuery { window, points, .. }) | ShardOperation::Numbers(UnwrapQuery { window, points, .. }) => {
                 Some((window, points))
             }
-            Want::Records(_) | Want::Streams(_) | Want::Offsets(_) | Want::Overview(_) => None,
+            ShardOperation::Records(_) | ShardOperation::Streams(_) | ShardOperation::Offsets(_) | ShardOperation::Overview(_) => None,
         };
-        if windows.is_some_and(|(window, points)| *window <= 0 || !points.are_sound()) {
+        if windows.is_some_and(|(window, points)| *window <= 0 || !points.is_valid()) {
             let why = "window, step and points out of range".to_owned();
             return Err(QueryError::Codec { what: "request".to_owned(), version: Some(VERSION), why });
         }
-        if let Want::Overview(want) = &request.want
-            && !want.is_sound()
+        if let ShardOperation::Overview(want) = &request.want
+            && !want.is_valid()
         {
             let why = "steps out of range".to_owned();
             return Err(QueryError::Codec { what: "request".to_owned(), version: Some(VERSION), why });
@@ -260,7 +260,7 @@ pub enum Query {
     /// Labels and series.
     Streams(StreamsQuery),
     /// Stats, volume, detected labels and fields, or patterns.
-    Overview(Overview),
+    Overview(OverviewQuery),
 }
 
 /// Returns the default step in nanoseconds: 1/250 of the range in whole seconds, and at least one second.
@@ -268,16 +268,16 @@ pub(super) fn default_step(range: i64) -> i64 {
     (range / DEFAULT_POINTS / SECOND * SECOND).max(SECOND)
 }
 
-fn parameter(name: &str, value: impl ToString, expected: &str) -> QueryError {
+fn invalid_parameter(name: &str, value: impl ToString, expected: &str) -> QueryError {
     QueryError::Parameter { name: name.to_owned(), value: value.to_string(), expected: expected.to_owned() }
 }
 
 /// Validates the `limit` parameter, or returns its default.
-pub fn limit(asked: Option<u64>) -> Result<u32, QueryError> {
-    let (default, most) = RECORDS_PER_ANSWER;
-    let limit = asked.unwrap_or(default as u64);
+pub fn limit(request: Option<u64>) -> Result<u32, QueryError> {
+    let (default, most) = RECORDS_PER_RESULT;
+    let limit = request.unwrap_or(default as u64);
     if limit == 0 {
-        return Err(parameter("limit", limit, "a positive number"));
+        return Err(invalid_parameter("limit", limit, "a positive number"));
     }
     if limit > most as u64 {
         return Err(QueryError::TooManyRecords { limit, max: most });
@@ -288,16 +288,16 @@ pub fn limit(asked: Option<u64>) -> Result<u32, QueryError> {
 /// Parses a query and checks that all of its stages compile, so that errors are reported with the stage's position before any shard is
 /// contacted.
 pub fn parse(text: &str) -> Result<Expr, QueryError> {
-    let (expr, places) = parser::parse_placed(text)?;
-    let mut places = places.into_iter();
+    let (expr, positions) = parser::parse_with_positions(text)?;
+    let mut positions = positions.into_iter();
     match &expr {
-        Expr::Logs(logs) => compile(logs, &mut places)?,
+        Expr::Logs(logs) => compile(logs, &mut positions)?,
         Expr::Metric(metric) => {
-            for Leaf { range, .. } in leaves(metric) {
-                compile(&range.logs, &mut places)?;
+            for RangeLeaf { range, .. } in leaves(metric) {
+                compile(&range.logs, &mut positions)?;
                 if let Some(unwrap) = &range.unwrap {
-                    let place = places.next().expect("every unwrap has a position");
-                    Unwrapped::new(unwrap).map_err(|error| parser::moved(error, place))?;
+                    let position = positions.next().expect("every unwrap has a position");
+                    CompiledUnwrap::new(unwrap).map_err(|error| parser::with_position(error, position))?;
                 }
             }
         }
@@ -305,14 +305,14 @@ pub fn parse(text: &str) -> Result<Expr, QueryError> {
     Ok(expr)
 }
 
-/// Checks that the stages of `logs` compile, consuming one position from `places` per stage.
-fn compile(logs: &LogExpr, places: &mut impl Iterator<Item = TextPosition>) -> Result<(), QueryError> {
-    let places: Vec<TextPosition> = places.take(logs.stages.len()).collect();
+/// Checks that the stages of `logs` compile, consuming one position from `positions` per stage.
+fn compile(logs: &LogExpr, positions: &mut impl Iterator<Item = TextPosition>) -> Result<(), QueryError> {
+    let positions: Vec<TextPosition> = positions.take(logs.stages.len()).collect();
     Pipeline::new(&logs.stages).map(|_| ()).map_err(|error| {
         // If every stage compiles on its own, a limit on the whole pipeline was exceeded. Report it at the first stage.
         let refused = |stage: &Stage| Pipeline::new(std::slice::from_ref(stage)).is_err();
         let at = logs.stages.iter().position(refused).unwrap_or(0);
-        parser::moved(error, places[at])
+        parser::with_position(error, positions[at])
     })
 }
 
@@ -321,7 +321,7 @@ impl Query {
     pub fn range(text: &str, parameters: RangeParameters) -> Result<Self, QueryError> {
         let RangeParameters { start, end, step, direction, .. } = parameters;
         if end < start {
-            return Err(parameter("end", end, "a time at or after start"));
+            return Err(invalid_parameter("end", end, "a time at or after start"));
         }
         match parse(text)? {
             Expr::Logs(logs) => {
@@ -329,10 +329,10 @@ impl Query {
                 Ok(Self::Logs(LogQuery { logs, start, end, limit, direction, after: None }))
             }
             Expr::Metric(expr) => {
-                let range = end.checked_sub(start).ok_or(parameter("start", start, "a time closer to end"))?;
+                let range = end.checked_sub(start).ok_or(invalid_parameter("start", start, "a time closer to end"))?;
                 let step = step.unwrap_or(default_step(range));
                 if step <= 0 {
-                    return Err(parameter("step", step, "a positive duration"));
+                    return Err(invalid_parameter("step", step, "a positive duration"));
                 }
                 let steps = (range / step).cast_unsigned();
                 if steps > STEPS_MAX as u64 {
@@ -341,7 +341,7 @@ impl Query {
                 // Align points to multiples of the step, so that charts do not shift between refreshes.
                 let first = start.div_euclid(step).saturating_mul(step);
                 let count = (end.saturating_sub(first).cast_unsigned()).div_ceil(step.cast_unsigned()) + 1;
-                let points = Points { start: first, step, count: u32::try_from(count).expect("at most POINTS_MAX") };
+                let points = EvalPoints { start: first, step, count: u32::try_from(count).expect("at most POINTS_MAX") };
                 Self::metric(MetricQuery { expr, points, instant: false })
             }
         }
@@ -352,7 +352,7 @@ impl Query {
         match parse(text)? {
             Expr::Logs(_) => Err(QueryError::LogsAtInstant),
             Expr::Metric(expr) => {
-                let points = Points { start: time, step: SECOND, count: 1 };
+                let points = EvalPoints { start: time, step: SECOND, count: 1 };
                 Self::metric(MetricQuery { expr, points, instant: true })
             }
         }
@@ -361,11 +361,11 @@ impl Query {
     fn metric(query: MetricQuery) -> Result<Self, QueryError> {
         let ranges = leaves(&query.expr);
         if ranges.len() > QUERY_RANGES_MAX {
-            return Err(parameter("query", format!("{} range expressions", ranges.len()), "fewer range expressions"));
+            return Err(invalid_parameter("query", format!("{} range expressions", ranges.len()), "fewer range expressions"));
         }
-        for Leaf { range, .. } in ranges {
+        for RangeLeaf { range, .. } in ranges {
             if query.points.earlier(range.offset).is_none() {
-                return Err(parameter(
+                return Err(invalid_parameter(
                     "offset",
                     range.offset,
                     "an offset that keeps all points within the supported time range",
@@ -376,7 +376,7 @@ impl Query {
     }
 
     /// Plans a query for label names, label values or series. Each of `selectors` is a stream selector.
-    pub fn streams(want: StreamsWant, selectors: &[&str], start: i64, end: i64) -> Result<Self, QueryError> {
+    pub fn streams(want: StreamsResultKind, selectors: &[&str], start: i64, end: i64) -> Result<Self, QueryError> {
         Ok(Self::Streams(StreamsQuery::new(want, selectors, start, end)?))
     }
 
@@ -385,10 +385,10 @@ impl Query {
     pub fn requests<'a>(&self, tenant: impl Into<Option<&'a str>>) -> Vec<ShardRequest> {
         let tenant = tenant.into().map(str::to_owned);
         let wants = match self {
-            Self::Logs(logs) => vec![Want::Records(logs.clone())],
-            Self::Metric(metric) => leaves(&metric.expr).iter().map(|leaf| metric.want(leaf)).collect(),
-            Self::Streams(streams) => vec![Want::Streams(streams.clone())],
-            Self::Overview(overview) => overview.wants(),
+            Self::Logs(logs) => vec![ShardOperation::Records(logs.clone())],
+            Self::Metric(metric) => leaves(&metric.expr).iter().map(|leaf| metric.shard_operation(leaf)).collect(),
+            Self::Streams(streams) => vec![ShardOperation::Streams(streams.clone())],
+            Self::Overview(overview) => overview.shard_operations(),
         };
         let request = |want| ShardRequest { tenant: tenant.clone(), want, hidden: Vec::new(), tenant_label: false };
         wants.into_iter().map(request).collect()
@@ -397,14 +397,14 @@ impl Query {
 
 /// A range aggregation within a metric query.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Leaf<'a> {
+pub(super) struct RangeLeaf<'a> {
     pub(super) range: &'a RangeExpr,
     /// The enclosing vector aggregation, if it is the direct parent.
-    above: Option<(AggregateOp, &'a Grouping)>,
+    parent: Option<(AggregateOp, &'a Grouping)>,
 }
 
 /// Returns true if the vector aggregation can be pushed down to the shards without changing the result.
-fn is_done_by_shards(above: AggregateOp, range: RangeOp) -> bool {
+fn can_push_down(above: AggregateOp, range: RangeOp) -> bool {
     match above {
         AggregateOp::Sum => match range {
             RangeOp::CountOverTime
@@ -437,24 +437,24 @@ fn is_done_by_shards(above: AggregateOp, range: RangeOp) -> bool {
     }
 }
 
-impl Leaf<'_> {
+impl RangeLeaf<'_> {
     /// Returns the grouping for the shards to apply. The parent aggregation is pushed down if possible, as for a sum of sums. Other
     /// aggregations need whole series, because a stream may span several shards. `absent_over_time` has a single series.
     fn grouping(&self) -> Option<Grouping> {
         if self.range.op == RangeOp::AbsentOverTime {
             return Some(Grouping::By(Vec::new()));
         }
-        let above = self.above.filter(|(op, _)| is_done_by_shards(*op, self.range.op)).map(|(_, grouping)| grouping);
+        let above = self.parent.filter(|(op, _)| can_push_down(*op, self.range.op)).map(|(_, grouping)| grouping);
         self.range.grouping.as_ref().or(above).cloned()
     }
 }
 
 /// Returns the range aggregations in an expression, from left to right.
-pub(super) fn leaves(expr: &MetricExpr) -> Vec<Leaf<'_>> {
-    fn walk<'a>(expr: &'a MetricExpr, above: Option<(AggregateOp, &'a Grouping)>, leaves: &mut Vec<Leaf<'a>>) {
+pub(super) fn leaves(expr: &MetricExpr) -> Vec<RangeLeaf<'_>> {
+    fn walk<'a>(expr: &'a MetricExpr, parent: Option<(AggregateOp, &'a Grouping)>, leaves: &mut Vec<RangeLeaf<'a>>) {
         match expr {
             MetricExpr::Number(_) | MetricExpr::Vector(_) => {}
-            MetricExpr::Range(range) => leaves.push(Leaf { range, above }),
+            MetricExpr::Range(range) => leaves.push(RangeLeaf { range, parent }),
             MetricExpr::LabelReplace { inner, .. } => walk(inner, None, leaves),
             MetricExpr::Aggregate { op, grouping, inner, .. } => walk(inner, Some((*op, grouping)), leaves),
             MetricExpr::Binary { left, right, .. } => {
@@ -470,21 +470,21 @@ pub(super) fn leaves(expr: &MetricExpr) -> Vec<Leaf<'_>> {
 
 impl MetricQuery {
     /// Returns the evaluation times of a range aggregation, shifted by its offset.
-    pub(super) fn points_of(&self, range: &RangeExpr) -> Points {
+    pub(super) fn points_of(&self, range: &RangeExpr) -> EvalPoints {
         self.points.earlier(range.offset).unwrap_or(self.points)
     }
 
     /// Builds the shard operation for a range aggregation.
-    fn want(&self, leaf: &Leaf<'_>) -> Want {
+    fn shard_operation(&self, leaf: &RangeLeaf<'_>) -> ShardOperation {
         let range = leaf.range;
         let RangeExpr { op, window, .. } = *range;
         let (logs, points, grouping) = (range.logs.clone(), self.points_of(range), leaf.grouping());
-        match (&range.unwrap, Keep::of(op)) {
+        match (&range.unwrap, FoldKind::of(op)) {
             (Some(unwrap), Some(keep)) => {
-                Want::Numbers(NumberQuery { logs, unwrap: unwrap.clone(), keep, window, points, grouping })
+                ShardOperation::Numbers(UnwrapQuery { logs, unwrap: unwrap.clone(), keep, window, points, grouping })
             }
             (Some(_), None) | (None, _) => {
-                Want::Counts(CountQuery { logs, bytes: op.counts_bytes(), window, points, grouping })
+                ShardOperation::Counts(CountQuery { logs, bytes: op.counts_bytes(), window, points, grouping })
             }
         }
     }
@@ -498,7 +498,7 @@ mod tests {
         Query::range(text, parameters)
     }
 
-    fn points(query: Query) -> Points {
+    fn points(query: Query) -> EvalPoints {
         let Query::Metric(MetricQuery { points, .. }) = query else { panic!("expected a metric query") };
         points
     }
@@ -507,7 +507,7 @@ mod tests {
     fn points_are_one_step_apart_and_limited_in_number() {
         let parameters = RangeParameters { start: 0, end: 3_600 * SECOND, ..RangeParameters::default() };
         let rate = "rate({a=\"b\"}[1m])";
-        assert_eq!(points(range(rate, parameters).unwrap()), Points { start: 0, step: 14 * SECOND, count: 259 });
+        assert_eq!(points(range(rate, parameters).unwrap()), EvalPoints { start: 0, step: 14 * SECOND, count: 259 });
         let minute = RangeParameters { step: Some(60 * SECOND), ..parameters };
         let found = points(range(rate, minute).unwrap());
         assert_eq!((found.count, found.end()), (61, 3_600 * SECOND));
@@ -536,20 +536,20 @@ mod tests {
 
     #[test]
     fn a_stage_error_has_the_position_of_the_stage() {
-        let sound = "rate({a=`b`} |= `x` | json | unwrap n | n > 1 [1m])";
+        let valid = "rate({a=`b`} |= `x` | json | unwrap n | n > 1 [1m])";
         for (query, line, column) in [
             ("{a=`b`} | line_format `{{.x`".to_owned(), 1, 11),
             ("{a=`b`} |= `x` | json | drop a\n | line_format `{{.x`".to_owned(), 2, 4),
             ("{a=`b`} |= `x` != ip(`10.0`)".to_owned(), 1, 16),
-            (format!("{sound}\n/ rate({{a=`b`}} |= ip(`10.0`) [1m])"), 2, 16),
-            (format!("{sound} +\nrate({{a=`b`}} | json | x = ip(`10.0`) | unwrap n [1m])"), 2, 23),
-            (format!("{sound} + sum(rate({{a=`b`}} | unwrap n\n| x = ip(`10.0`) [1m]))"), 1, 74),
+            (format!("{valid}\n/ rate({{a=`b`}} |= ip(`10.0`) [1m])"), 2, 16),
+            (format!("{valid} +\nrate({{a=`b`}} | json | x = ip(`10.0`) | unwrap n [1m])"), 2, 23),
+            (format!("{valid} + sum(rate({{a=`b`}} | unwrap n\n| x = ip(`10.0`) [1m]))"), 1, 74),
         ] {
             let error = parse(&query).unwrap_err();
             let QueryError::Parse { line: at, column: found, .. } = error else { panic!("{error}") };
             assert_eq!((at, found), (line, column), "{query}: {error}");
         }
-        assert!(parse(sound).is_ok());
+        assert!(parse(valid).is_ok());
     }
 
     #[test]
@@ -559,14 +559,14 @@ mod tests {
         assert!(matches!(logs(Some(5_001), 1), Err(QueryError::TooManyRecords { limit: 5_001, .. })));
         assert!(logs(Some(0), 1).is_err() && logs(None, -1).is_err());
         assert_eq!(Query::instant("{a=\"b\"}", 0), Err(QueryError::LogsAtInstant));
-        assert!(Query::streams(StreamsWant::Names, &[], 1, 0).is_err());
+        assert!(Query::streams(StreamsResultKind::Names, &[], 1, 0).is_err());
     }
 
     #[test]
     fn only_a_directly_enclosing_sum_of_counts_is_pushed_down() {
         let grouping = |text: &str| match Query::instant(text, 0).unwrap().requests("t").remove(0).want {
-            Want::Counts(count) => count.grouping,
-            Want::Numbers(_) | Want::Records(_) | Want::Streams(_) | Want::Offsets(_) | Want::Overview(_) => {
+            ShardOperation::Counts(count) => count.grouping,
+            ShardOperation::Numbers(_) | ShardOperation::Records(_) | ShardOperation::Streams(_) | ShardOperation::Offsets(_) | ShardOperation::Overview(_) => {
                 panic!("expected a count request")
             }
         };
@@ -580,30 +580,30 @@ mod tests {
         assert!(Query::instant(&five, 0).is_err());
     }
 
-    fn wanted(text: &str) -> Want {
+    fn operation_of(text: &str) -> ShardOperation {
         Query::instant(text, 100).unwrap().requests("t").remove(0).want
     }
 
     #[test]
     fn unwrapped_values_are_aggregated_on_the_shards() {
-        let of = |text: &str| match wanted(text) {
-            Want::Numbers(NumberQuery { keep, grouping, .. }) => (keep, grouping),
-            Want::Counts(_) | Want::Records(_) | Want::Streams(_) | Want::Offsets(_) | Want::Overview(_) => {
+        let of = |text: &str| match operation_of(text) {
+            ShardOperation::Numbers(UnwrapQuery { keep, grouping, .. }) => (keep, grouping),
+            ShardOperation::Counts(_) | ShardOperation::Records(_) | ShardOperation::Streams(_) | ShardOperation::Offsets(_) | ShardOperation::Overview(_) => {
                 panic!("{text}")
             }
         };
         let by = |names: &[&str]| Some(Grouping::By(names.iter().map(|name| (*name).to_owned()).collect()));
         let numbers = "{a=\"b\"} | unwrap n [1m]";
         for (text, keep, grouping) in [
-            ("sum_over_time(NUMBERS)", Keep::Sum, None),
-            ("sum by (x) (rate(NUMBERS))", Keep::Sum, by(&["x"])),
-            ("sum by (x) (avg_over_time(NUMBERS))", Keep::Sum, None),
-            ("max by (x) (max_over_time(NUMBERS))", Keep::Most, by(&["x"])),
-            ("min by (x) (max_over_time(NUMBERS))", Keep::Most, None),
-            ("max by (x) (max_over_time(NUMBERS) by (x, y))", Keep::Most, by(&["x", "y"])),
-            ("quantile_over_time(0.9, NUMBERS) by (y)", Keep::Values, by(&["y"])),
-            ("sum by (x) (absent_over_time(NUMBERS))", Keep::Presence, by(&[])),
-            ("sum by (x) (rate_counter(NUMBERS))", Keep::Samples, None),
+            ("sum_over_time(NUMBERS)", FoldKind::Sum, None),
+            ("sum by (x) (rate(NUMBERS))", FoldKind::Sum, by(&["x"])),
+            ("sum by (x) (avg_over_time(NUMBERS))", FoldKind::Sum, None),
+            ("max by (x) (max_over_time(NUMBERS))", FoldKind::Most, by(&["x"])),
+            ("min by (x) (max_over_time(NUMBERS))", FoldKind::Most, None),
+            ("max by (x) (max_over_time(NUMBERS) by (x, y))", FoldKind::Most, by(&["x", "y"])),
+            ("quantile_over_time(0.9, NUMBERS) by (y)", FoldKind::Values, by(&["y"])),
+            ("sum by (x) (absent_over_time(NUMBERS))", FoldKind::Presence, by(&[])),
+            ("sum by (x) (rate_counter(NUMBERS))", FoldKind::Samples, None),
         ] {
             assert_eq!(of(&text.replace("NUMBERS", numbers)), (keep, grouping), "{text}");
         }
@@ -611,9 +611,9 @@ mod tests {
 
     #[test]
     fn an_offset_shifts_the_points_of_the_shard_request() {
-        let start = |text: &str| match wanted(text) {
-            Want::Counts(CountQuery { points, .. }) | Want::Numbers(NumberQuery { points, .. }) => points.start,
-            Want::Records(_) | Want::Streams(_) | Want::Offsets(_) | Want::Overview(_) => panic!("{text}"),
+        let start = |text: &str| match operation_of(text) {
+            ShardOperation::Counts(CountQuery { points, .. }) | ShardOperation::Numbers(UnwrapQuery { points, .. }) => points.start,
+            ShardOperation::Records(_) | ShardOperation::Streams(_) | ShardOperation::Offsets(_) | ShardOperation::Overview(_) => panic!("{text}"),
         };
         assert_eq!(start("rate({a=\"b\"}[1m] offset 30ns)"), 70);
         assert_eq!(start("rate({a=\"b\"}[1m] offset -30ns)"), 130);
@@ -635,12 +635,12 @@ mod tests {
         let mut request = Query::instant("rate({a=\"b\"}[1m])", 0).unwrap().requests("t").remove(0);
         assert_eq!(ShardRequest::decode(&request.encode()).unwrap(), request);
         for points in [
-            Points { start: 0, step: 0, count: 1 },
-            Points { start: 0, step: 1, count: 0 },
-            Points { start: i64::MAX, step: 1, count: 2 },
-            Points { start: 0, step: 1, count: u32::MAX },
+            EvalPoints { start: 0, step: 0, count: 1 },
+            EvalPoints { start: 0, step: 1, count: 0 },
+            EvalPoints { start: i64::MAX, step: 1, count: 2 },
+            EvalPoints { start: 0, step: 1, count: u32::MAX },
         ] {
-            let Want::Counts(count) = &mut request.want else { panic!("expected a count request") };
+            let ShardOperation::Counts(count) = &mut request.want else { panic!("expected a count request") };
             count.points = points;
             assert!(ShardRequest::decode(&request.encode()).is_err(), "{points:?}");
         }

@@ -1,34 +1,34 @@
 //! Range aggregations: the partial aggregates that shards compute, and their evaluation at each point.
 //!
-//! Each record falls in the windows of a contiguous range of points, called a [`Run`]. Later records have later runs. Samples with the same
+//! Each record falls in the windows of a contiguous range of points, called a [`PointRange`]. Later records have later runs. Samples with the same
 //! run are combined into one [`Fold`], so each sample is stored once however much the windows overlap. Folds with the same run merge across
 //! shards in any order. The value at a point combines all folds whose run contains it.
 
-mod rank;
+mod quantile;
 mod slide;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use millpond_base::mutant;
-use rank::quantile;
+use quantile::quantile;
 use serde::{Deserialize, Serialize};
 use slide::slide;
 
 use super::ast::RangeOp;
-use super::exact::{Moments, Sum, least, most};
-use super::plan::Points;
+use super::exact::{ExactMoments, ExactSum, min_ignoring_nan, max_ignoring_nan};
+use super::plan::EvalPoints;
 
 /// A conservative estimate of the memory per counter sample during sliding-window evaluation.
-const STRETCH_BYTES: usize = 256;
+const COUNTER_SPAN_BYTES: usize = 256;
 
 /// A half-open range of point indexes: the points whose windows contain a given timestamp.
-pub type Run = (u32, u32);
+pub type PointRange = (u32, u32);
 
 /// Returns the points whose windows contain `timestamp`, or `None` if there are none. `window` must be positive, and `timestamp` must be
 /// after the start of the first window and not after the last point.
-pub fn run(points: Points, window: i64, timestamp: i64) -> Option<Run> {
-    let Points { start, step, count } = points;
+pub fn run(points: EvalPoints, window: i64, timestamp: i64) -> Option<PointRange> {
+    let EvalPoints { start, step, count } = points;
     let since = timestamp - start;
     let window = if mutant!(WindowHoldsItsStart) { window + 1 } else { window };
     let first = if since <= 0 { 0 } else { (since - 1) / step + 1 };
@@ -38,8 +38,8 @@ pub fn run(points: Points, window: i64, timestamp: i64) -> Option<Run> {
 }
 
 /// Like [`run`], but also returns a range of timestamps around `timestamp` that have the same result.
-pub fn stretch(points: Points, window: i64, timestamp: i64) -> (Option<Run>, RangeInclusive<i64>) {
-    let Points { start, step, count } = points;
+pub fn stretch(points: EvalPoints, window: i64, timestamp: i64) -> (Option<PointRange>, RangeInclusive<i64>) {
+    let EvalPoints { start, step, count } = points;
     let reach = if mutant!(WindowHoldsItsStart) { window } else { window - 1 };
     let since = timestamp - start;
     // `past` is the number of points before the timestamp. `held` is the last point whose window starts before it, capped at the final
@@ -72,7 +72,7 @@ impl Sample {
 
 /// The kind of partial aggregate that a range aggregation needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Keep {
+pub enum FoldKind {
     /// Only whether a sample exists.
     Presence,
     /// The count and sum.
@@ -93,7 +93,7 @@ pub enum Keep {
     Samples,
 }
 
-impl Keep {
+impl FoldKind {
     /// Returns the kind that `op` needs, or `None` if it does not support `unwrap`.
     pub fn of(op: RangeOp) -> Option<Self> {
         Some(match op {
@@ -111,14 +111,14 @@ impl Keep {
     }
 }
 
-/// A partial aggregate of samples that have the same [`Run`].
+/// A partial aggregate of samples that have the same [`PointRange`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Fold {
     /// At least one sample exists.
     Presence,
     /// The count and sum.
-    Sum(u64, Sum),
-    Moments(Moments),
+    Sum(u64, ExactSum),
+    Moments(ExactMoments),
     /// The minimum.
     Least(f64),
     /// The maximum.
@@ -133,41 +133,41 @@ pub enum Fold {
 
 impl Fold {
     /// Creates an aggregate of one sample.
-    pub fn new(keep: Keep, sample: Sample) -> Self {
+    pub fn new(keep: FoldKind, sample: Sample) -> Self {
         let value = sample.value;
         match keep {
-            Keep::Presence => Self::Presence,
-            Keep::Sum => {
-                let mut sum = Sum::default();
+            FoldKind::Presence => Self::Presence,
+            FoldKind::Sum => {
+                let mut sum = ExactSum::default();
                 sum.add(value);
                 Self::Sum(1, sum)
             }
-            Keep::Moments => {
-                let mut moments = Moments::default();
+            FoldKind::Moments => {
+                let mut moments = ExactMoments::default();
                 moments.add(value);
                 Self::Moments(moments)
             }
-            Keep::Least => Self::Least(value),
-            Keep::Most => Self::Most(value),
-            Keep::First => Self::First(sample),
-            Keep::Last => Self::Last(sample),
-            Keep::Values => Self::Values(vec![value]),
-            Keep::Samples => Self::Samples(vec![sample]),
+            FoldKind::Least => Self::Least(value),
+            FoldKind::Most => Self::Most(value),
+            FoldKind::First => Self::First(sample),
+            FoldKind::Last => Self::Last(sample),
+            FoldKind::Values => Self::Values(vec![value]),
+            FoldKind::Samples => Self::Samples(vec![sample]),
         }
     }
 
     /// Returns the kind of aggregate.
-    pub fn keep(&self) -> Keep {
+    pub fn kind(&self) -> FoldKind {
         match self {
-            Self::Presence => Keep::Presence,
-            Self::Sum(..) => Keep::Sum,
-            Self::Moments(_) => Keep::Moments,
-            Self::Least(_) => Keep::Least,
-            Self::Most(_) => Keep::Most,
-            Self::First(_) => Keep::First,
-            Self::Last(_) => Keep::Last,
-            Self::Values(_) => Keep::Values,
-            Self::Samples(_) => Keep::Samples,
+            Self::Presence => FoldKind::Presence,
+            Self::Sum(..) => FoldKind::Sum,
+            Self::Moments(_) => FoldKind::Moments,
+            Self::Least(_) => FoldKind::Least,
+            Self::Most(_) => FoldKind::Most,
+            Self::First(_) => FoldKind::First,
+            Self::Last(_) => FoldKind::Last,
+            Self::Values(_) => FoldKind::Values,
+            Self::Samples(_) => FoldKind::Samples,
         }
     }
 
@@ -179,8 +179,8 @@ impl Fold {
                 sum.add(sample.value);
             }
             Self::Moments(moments) => moments.add(sample.value),
-            Self::Least(value) => *value = least(*value, sample.value),
-            Self::Most(value) => *value = most(*value, sample.value),
+            Self::Least(value) => *value = min_ignoring_nan(*value, sample.value),
+            Self::Most(value) => *value = max_ignoring_nan(*value, sample.value),
             Self::First(held) => *held = earlier(*held, sample),
             Self::Last(held) => *held = later(*held, sample),
             Self::Values(held) => held.push(sample.value),
@@ -200,8 +200,8 @@ impl Fold {
                 sum.merge(other);
             }
             (Self::Moments(moments), Self::Moments(other)) => moments.merge(other),
-            (Self::Least(value), Self::Least(other)) => *value = least(*value, *other),
-            (Self::Most(value), Self::Most(other)) => *value = most(*value, *other),
+            (Self::Least(value), Self::Least(other)) => *value = min_ignoring_nan(*value, *other),
+            (Self::Most(value), Self::Most(other)) => *value = max_ignoring_nan(*value, *other),
             (Self::First(held), Self::First(other)) => *held = earlier(*held, *other),
             (Self::Last(held), Self::Last(other)) => *held = later(*held, *other),
             (Self::Values(held), Self::Values(other)) => held.extend(other),
@@ -217,25 +217,25 @@ impl Fold {
                 | Self::Values(_)
                 | Self::Samples(_),
                 other,
-            ) => unreachable!("all aggregates of a request have the same kind, but found {:?}", other.keep()),
+            ) => unreachable!("all aggregates of a request have the same kind, but found {:?}", other.kind()),
         }
     }
 
     /// Estimates the memory used, including the map key.
     pub fn bytes(&self) -> usize {
         // A B-tree node is at least half full.
-        2 * size_of::<(Run, Self)>()
+        2 * size_of::<(PointRange, Self)>()
             + match self {
                 Self::Sum(_, sum) => sum.heap_bytes(),
                 Self::Moments(moments) => moments.heap_bytes(),
                 Self::Values(values) => values.capacity() * size_of::<f64>(),
-                Self::Samples(samples) => samples.capacity() * STRETCH_BYTES,
+                Self::Samples(samples) => samples.capacity() * COUNTER_SPAN_BYTES,
                 Self::Presence | Self::Least(_) | Self::Most(_) | Self::First(_) | Self::Last(_) => 0,
             }
     }
 
     /// Returns the number of individually buffered samples.
-    pub fn numbers(&self) -> usize {
+    pub fn buffered_samples(&self) -> usize {
         match self {
             Self::Values(values) => values.len(),
             Self::Samples(samples) => samples.len(),
@@ -259,27 +259,27 @@ fn later(a: Sample, b: Sample) -> Sample {
 }
 
 /// The partial aggregates of one series.
-pub type Folds = BTreeMap<Run, Fold>;
+pub type Folds = BTreeMap<PointRange, Fold>;
 
 /// Evaluates a range aggregation at each point.
 #[derive(Clone, Copy, Debug)]
-pub struct Windows {
+pub struct RangeEvaluator {
     pub op: RangeOp,
     /// The quantile, for `quantile_over_time`.
     pub parameter: Option<f64>,
     /// The window in nanoseconds.
     pub window: i64,
     /// The evaluation times, shifted by the offset.
-    pub points: Points,
+    pub points: EvalPoints,
 }
 
-impl Windows {
+impl RangeEvaluator {
     fn seconds(&self) -> f64 {
         self.window as f64 / 1e9
     }
 
     /// Converts a series of counts into values.
-    pub fn counted(&self, counts: Vec<(u32, u64)>) -> Vec<(u32, f64)> {
+    pub fn evaluate_counts(&self, counts: Vec<(u32, u64)>) -> Vec<(u32, f64)> {
         let value = |count: u64| if self.op.is_rate() { count as f64 / self.seconds() } else { count as f64 };
         counts.into_iter().map(|(point, count)| (point, value(count))).collect()
     }
@@ -292,7 +292,7 @@ impl Windows {
     }
 
     /// Evaluates a series of partial aggregates, which must be of the kind that `op` needs. `Presence` evaluates to 1.
-    pub fn folded(&self, folds: Folds) -> Vec<(u32, f64)> {
+    pub fn evaluate_folds(&self, folds: Folds) -> Vec<(u32, f64)> {
         let count = self.points.count;
         match self.op {
             RangeOp::QuantileOverTime => quantile(self.parameter.unwrap_or(f64::NAN), folds, count),
@@ -347,7 +347,7 @@ impl Windows {
     }
 
     fn rate_counter(&self, folds: Folds) -> Vec<(u32, f64)> {
-        let samples = |(run, fold): (Run, Fold)| match fold {
+        let samples = |(run, fold): (PointRange, Fold)| match fold {
             Fold::Samples(samples) => samples.into_iter().map(|sample| (run, sample)).collect(),
             Fold::Presence
             | Fold::Sum(..)
@@ -358,11 +358,11 @@ impl Windows {
             | Fold::Last(_)
             | Fold::Values(_) => Vec::new(),
         };
-        let mut samples: Vec<(Run, Sample)> = folds.into_iter().flat_map(samples).collect();
+        let mut samples: Vec<(PointRange, Sample)> = folds.into_iter().flat_map(samples).collect();
         samples.sort_by_key(|(_, sample)| sample.key());
-        let stretches = samples.into_iter().map(|(run, sample)| (run, Stretch::new(sample))).collect();
+        let spans = samples.into_iter().map(|(run, sample)| (run, CounterSpan::new(sample))).collect();
         let mut values = Vec::new();
-        slide(stretches, self.points.count, Stretch::go_on, |point, stretch| {
+        slide(spans, self.points.count, CounterSpan::append, |point, stretch| {
             let at = self.points.at(point);
             values.push((point, stretch.rate(at, self.window)));
         });
@@ -372,25 +372,25 @@ impl Windows {
 
 /// A summary of consecutive samples of a counter.
 #[derive(Clone, Debug)]
-struct Stretch {
+struct CounterSpan {
     first: Sample,
     last: Sample,
     count: u64,
     /// The sum of the counter's values just before each reset.
-    lost: Sum,
+    resets: ExactSum,
 }
 
-impl Stretch {
+impl CounterSpan {
     fn new(sample: Sample) -> Self {
-        Self { first: sample, last: sample, count: 1, lost: Sum::default() }
+        Self { first: sample, last: sample, count: 1, resets: ExactSum::default() }
     }
 
     /// Appends the span that follows this one.
-    fn go_on(&mut self, next: &Self) {
+    fn append(&mut self, next: &Self) {
         if next.first.value < self.last.value {
-            self.lost.add(self.last.value);
+            self.resets.add(self.last.value);
         }
-        self.lost.merge(&next.lost);
+        self.resets.merge(&next.resets);
         self.count += next.count;
         self.last = next.last;
     }
@@ -405,7 +405,7 @@ impl Stretch {
         if sampled == 0.0 {
             return 0.0;
         }
-        let mut increase = self.lost.clone();
+        let mut increase = self.resets.clone();
         increase.add(self.last.value);
         increase.add(-self.first.value);
         let increase = increase.value();

@@ -4,14 +4,14 @@
 //! Invalid expressions are passed through for `regex-syntax` to reject.
 
 /// Returns the equivalent expression in `regex-syntax` syntax.
-pub(super) fn rewritten(pattern: &str) -> String {
+pub(super) fn translate(pattern: &str) -> String {
     let mut out = String::with_capacity(pattern.len() + 16);
     let mut rest = pattern;
     while let Some(c) = rest.chars().next() {
         rest = match c {
             '\\' => escape(rest, false, &mut out),
             '[' => class(rest, &mut out),
-            '{' if !counts(rest) => {
+            '{' if !starts_with_repetition(rest) => {
                 out.push_str("\\{");
                 &rest[1..]
             }
@@ -25,7 +25,7 @@ pub(super) fn rewritten(pattern: &str) -> String {
 }
 
 /// Returns true if `text` starts with a repetition such as `{2}`, `{2,}` or `{2,3}`.
-fn counts(text: &str) -> bool {
+fn starts_with_repetition(text: &str) -> bool {
     let Some((inner, _)) = text[1..].split_once('}') else { return false };
     let (least, most) = inner.split_once(',').unwrap_or((inner, ""));
     let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     fn is_match(pattern: &str, line: &str) -> bool {
-        Regex::new(&rewritten(pattern)).unwrap().is_match(line)
+        Regex::new(&translate(pattern)).unwrap().is_match(line)
     }
 
     #[test]
@@ -184,7 +184,7 @@ mod tests {
             assert_eq!(is_match(pattern, line), want, "{pattern} on {line}");
         }
         for pattern in ["(", "[", "[a", "a\\", "*", "{2}", "[z-a]", r"\Z", "(?P<a"] {
-            assert!(Regex::new(&rewritten(pattern)).is_err(), "{pattern}");
+            assert!(Regex::new(&translate(pattern)).is_err(), "{pattern}");
         }
     }
 
@@ -195,13 +195,13 @@ mod tests {
             close in r"[\\\[\]\{\}()^$|*+?.,:&~0-9dDsSwWbBQExpa-cé-]{0,40}",
         ) {
             for text in [text, close] {
-                let _ = rewritten(&text);
+                let _ = translate(&text);
             }
         }
 
         #[test]
         fn expressions_without_re2_specific_syntax_are_unchanged(text in r"[a-c.*+?()|^$é]{0,20}") {
-            prop_assert_eq!(rewritten(&text), text);
+            prop_assert_eq!(translate(&text), text);
         }
     }
 }

@@ -26,13 +26,13 @@
 //!
 //! A forget continues with a u64: the number of newest idempotency keys to keep.
 //!
-//! Older builds skip tags from 4 on as malformed. [`Command::log_version`] returns the WAL version that keeps those builds from reading
+//! Older builds skip tags from 4 on as malformed. [`Command::wal_version`] returns the WAL version that keeps those builds from reading
 //! such an entry, and a leader proposes one only if the cluster version allows it. This build stops on a tag that it does not know.
 //!
 //! An empty payload is a new leader's first entry, not a command.
 
 use bytes::Bytes;
-use millpond_base::id::{Index, Key, Offset};
+use millpond_base::id::{Index, IdempotencyKey, Offset};
 use millpond_base::limits::SUB_BATCHES_MAX;
 use millpond_block::l0;
 
@@ -42,25 +42,25 @@ const MAGIC: u8 = 0xB1;
 const BATCH: u8 = 1;
 const SEAL: u8 = 2;
 const DROP: u8 = 3;
-const FORGET: u8 = 4;
-const BATCH_IN_PART: u8 = 5;
-const BATCH_WITH_BOUNDS: u8 = 6;
-const KINDS: [u8; 6] = [BATCH, SEAL, DROP, FORGET, BATCH_IN_PART, BATCH_WITH_BOUNDS];
-const HEAD: usize = 16;
-const SUB: usize = 32;
-const BOUND: usize = 4;
+const EVICT_KEYS: u8 = 4;
+const BATCH_PARTIAL: u8 = 5;
+const BATCH_WITH_LIMITS: u8 = 6;
+const KINDS: [u8; 6] = [BATCH, SEAL, DROP, EVICT_KEYS, BATCH_PARTIAL, BATCH_WITH_LIMITS];
+const HEADER_BYTES: usize = 16;
+const SUB_HEADER_BYTES: usize = 32;
+const STREAM_LIMIT_BYTES: usize = 4;
 const ENCODING: u32 = 1;
-const PLAIN_SEAL: usize = 12;
-const MERGING_SEAL: usize = PLAIN_SEAL + 16;
+const PLAIN_SEAL_BYTES: usize = 12;
+const COMPACTING_SEAL_BYTES: usize = PLAIN_SEAL_BYTES + 16;
 const RESTORED: u32 = 1 << 31;
 /// The WAL version that supports every tag.
-const LATER_LOG: u32 = 3;
+const ALL_TAGS_WAL_VERSION: u32 = 3;
 
 /// One part of one ingest request, addressed to one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubBatch {
     /// The request's idempotency key.
-    pub key: Key,
+    pub key: IdempotencyKey,
     /// A hash of the request body. Reusing a key with a different body is a conflict.
     pub body: u64,
     /// The number of this part among the request's parts for this shard, from 0.
@@ -82,7 +82,7 @@ pub enum Command {
         stamp: u64,
         subs: Vec<SubBatch>,
         /// If true, a part that exceeds the tenant's stream limit is stored without the excess streams instead of being refused.
-        in_part: bool,
+        allow_partial: bool,
     },
     /// Cuts the head at this entry.
     Seal {
@@ -92,7 +92,7 @@ pub enum Command {
         /// replicas.
         hold: Index,
         /// The first and last offset of older segments to compact.
-        merge: Option<(Offset, Offset)>,
+        compaction: Option<(Offset, Offset)>,
     },
     /// Drops the expired records below an offset at which a seal cut the head.
     Drop {
@@ -102,7 +102,7 @@ pub enum Command {
         below: Offset,
     },
     /// Evicts the oldest idempotency keys.
-    Forget {
+    EvictKeys {
         /// Shard time, in milliseconds since the Unix epoch.
         stamp: u64,
         /// The number of keys to keep.
@@ -112,9 +112,9 @@ pub enum Command {
 
 impl Command {
     /// The maximum size of a sub-batch header.
-    pub const SUB_BATCH_OVERHEAD: usize = SUB + BOUND;
+    pub const SUB_BATCH_OVERHEAD: usize = SUB_HEADER_BYTES + STREAM_LIMIT_BYTES;
     /// The size of a batch command without its sub-batches.
-    pub const BATCH_OVERHEAD: usize = HEAD + 4;
+    pub const BATCH_OVERHEAD: usize = HEADER_BYTES + 4;
 
     /// Encodes an unstamped batch command.
     ///
@@ -125,9 +125,9 @@ impl Command {
     }
 
     /// Like [`Command::encode_batch`], but lets a part be stored without the streams that exceed the tenant's limit.
-    pub fn encode_batch_in_part(subs: &[SubBatch]) -> Bytes {
+    pub fn encode_partial_batch(subs: &[SubBatch]) -> Bytes {
         let is_bounded = subs.iter().any(|sub| sub.streams_max.is_some());
-        Self::encode_subs(if is_bounded { BATCH_WITH_BOUNDS } else { BATCH_IN_PART }, subs)
+        Self::encode_subs(if is_bounded { BATCH_WITH_LIMITS } else { BATCH_PARTIAL }, subs)
     }
 
     fn encode_subs(kind: u8, subs: &[SubBatch]) -> Bytes {
@@ -136,7 +136,7 @@ impl Command {
             "invalid number of sub-batches in one entry: {}",
             subs.len()
         );
-        let len: usize = subs.iter().map(|sub| sub_head(kind) + sub.batch.len()).sum();
+        let len: usize = subs.iter().map(|sub| sub_header_bytes(kind) + sub.batch.len()).sum();
         let mut out = begin(kind, 4 + len);
         out.extend_from_slice(&size(subs.len()));
         for sub in subs {
@@ -145,7 +145,7 @@ impl Command {
             let restored = if sub.restored { RESTORED } else { 0 };
             out.extend_from_slice(&(sub.part | restored).to_le_bytes());
             out.extend_from_slice(&size(sub.batch.len()));
-            if kind == BATCH_WITH_BOUNDS {
+            if kind == BATCH_WITH_LIMITS {
                 out.extend_from_slice(&sub.streams_max.map_or(0, |most| most.saturating_add(1)).to_le_bytes());
             }
             out.extend_from_slice(&sub.batch);
@@ -155,15 +155,15 @@ impl Command {
 
     /// Encodes an unstamped seal command.
     pub fn encode_seal(hold: Index) -> Bytes {
-        Self::encode_merging_seal(hold, None)
+        Self::encode_compacting_seal(hold, None)
     }
 
     /// Encodes an unstamped seal command that optionally compacts the segments in an offset range.
-    pub fn encode_merging_seal(hold: Index, merge: Option<(Offset, Offset)>) -> Bytes {
-        let mut out = begin(SEAL, MERGING_SEAL);
+    pub fn encode_compacting_seal(hold: Index, compaction: Option<(Offset, Offset)>) -> Bytes {
+        let mut out = begin(SEAL, COMPACTING_SEAL_BYTES);
         out.extend_from_slice(&ENCODING.to_le_bytes());
         out.extend_from_slice(&hold.0.to_le_bytes());
-        if let Some((from, to)) = merge {
+        if let Some((from, to)) = compaction {
             out.extend_from_slice(&from.0.to_le_bytes());
             out.extend_from_slice(&to.0.to_le_bytes());
         }
@@ -178,16 +178,16 @@ impl Command {
     }
 
     /// Encodes an unstamped command that evicts all but the newest `keep` idempotency keys.
-    pub fn encode_forget(keep: u64) -> Bytes {
-        let mut out = begin(FORGET, 8);
+    pub fn encode_evict_keys(keep: u64) -> Bytes {
+        let mut out = begin(EVICT_KEYS, 8);
         out.extend_from_slice(&keep.to_le_bytes());
         finish(out)
     }
 
     /// Returns the WAL version needed to store this payload, which locks out builds that would skip it.
-    pub fn log_version(payload: &[u8]) -> u32 {
-        let is_later = payload.get(1).is_some_and(|kind| *kind >= FORGET);
-        if payload.first() == Some(&MAGIC) && is_later { LATER_LOG } else { 0 }
+    pub fn wal_version(payload: &[u8]) -> u32 {
+        let is_later = payload.get(1).is_some_and(|kind| *kind >= EVICT_KEYS);
+        if payload.first() == Some(&MAGIC) && is_later { ALL_TAGS_WAL_VERSION } else { 0 }
     }
 
     /// Writes the leader's shard time, in milliseconds, into the payload. Does not copy the bytes unless they are shared.
@@ -196,17 +196,17 @@ impl Command {
     /// Panics if the payload is shorter than a header.
     pub fn stamp(payload: Bytes, milliseconds: u64) -> Bytes {
         let mut bytes: Vec<u8> = payload.into();
-        bytes[8..HEAD].copy_from_slice(&milliseconds.to_le_bytes());
+        bytes[8..HEADER_BYTES].copy_from_slice(&milliseconds.to_le_bytes());
         bytes.into()
     }
 
     /// Returns the raw bytes of lines and metadata that the payload would add to the head, according to its unverified headers.
     pub fn raw_bytes(payload: &[u8]) -> u64 {
-        let (mut at, mut all) = (HEAD + 4, 0_u64);
-        let Some(kind @ &(BATCH | BATCH_IN_PART | BATCH_WITH_BOUNDS)) = payload.get(1) else { return 0 };
-        while let Some(head) = payload.get(at..).and_then(|rest| rest.first_chunk::<SUB>()) {
-            let start = at + sub_head(*kind);
-            let Some(batch) = payload.get(start..start + u32::from_le_bytes(field(head, 28)) as usize) else { break };
+        let (mut at, mut all) = (HEADER_BYTES + 4, 0_u64);
+        let Some(kind @ &(BATCH | BATCH_PARTIAL | BATCH_WITH_LIMITS)) = payload.get(1) else { return 0 };
+        while let Some(header) = payload.get(at..).and_then(|rest| rest.first_chunk::<SUB_HEADER_BYTES>()) {
+            let start = at + sub_header_bytes(*kind);
+            let Some(batch) = payload.get(start..start + u32::from_le_bytes(field(header, 28)) as usize) else { break };
             all = all.saturating_add(l0::raw_bytes(batch));
             at = start + batch.len();
         }
@@ -216,8 +216,8 @@ impl Command {
     /// Fails if the payload is an intact command with an unknown tag. Such an entry stops every replica that applies it, so a leader
     /// must check this before it proposes a payload. For a known tag, only the header is read.
     pub fn check_tag(payload: &[u8]) -> Result<(), ShardError> {
-        let Some(head @ [MAGIC, tag, ..]) = payload.first_chunk::<HEAD>() else { return Ok(()) };
-        if KINDS.contains(tag) || u32::from_le_bytes(field(head, 4)) != checksum(payload) {
+        let Some(header @ [MAGIC, tag, ..]) = payload.first_chunk::<HEADER_BYTES>() else { return Ok(()) };
+        if KINDS.contains(tag) || u32::from_le_bytes(field(header, 4)) != checksum(payload) {
             return Ok(());
         }
         Err(ShardError::UnknownCommand { tag: *tag })
@@ -227,28 +227,28 @@ impl Command {
     pub fn decode(payload: &Bytes) -> Result<Self, ShardError> {
         Self::check_tag(payload)?;
         let malformed = |part| ShardError::Malformed { part };
-        let head: &[u8; HEAD] = payload.first_chunk().ok_or(malformed("header"))?;
-        if head[0] != MAGIC {
+        let header: &[u8; HEADER_BYTES] = payload.first_chunk().ok_or(malformed("header"))?;
+        if header[0] != MAGIC {
             return Err(malformed("version"));
         }
-        if u32::from_le_bytes(field(head, 4)) != checksum(payload) {
+        if u32::from_le_bytes(field(header, 4)) != checksum(payload) {
             return Err(malformed("checksum"));
         }
-        let stamp = u64::from_le_bytes(field(head, 8));
-        match (head[1], &head[2..4]) {
-            (kind @ (BATCH | BATCH_IN_PART | BATCH_WITH_BOUNDS), [0, 0]) => {
+        let stamp = u64::from_le_bytes(field(header, 8));
+        match (header[1], &header[2..4]) {
+            (kind @ (BATCH | BATCH_PARTIAL | BATCH_WITH_LIMITS), [0, 0]) => {
                 let subs = decode_subs(kind, payload).ok_or(malformed("sub-batches"))?;
-                Ok(Self::Batch { stamp, subs, in_part: kind != BATCH })
+                Ok(Self::Batch { stamp, subs, allow_partial: kind != BATCH })
             }
             (SEAL, [0, 0]) => {
-                let (hold, merge) = decode_seal(&payload[HEAD..]).ok_or(malformed("seal"))?;
-                Ok(Self::Seal { stamp, hold, merge })
+                let (hold, compaction) = decode_seal(&payload[HEADER_BYTES..]).ok_or(malformed("seal"))?;
+                Ok(Self::Seal { stamp, hold, compaction })
             }
-            (DROP, [0, 0]) if payload.len() == HEAD + 8 => {
-                Ok(Self::Drop { stamp, below: Offset(u64::from_le_bytes(field(payload, HEAD))) })
+            (DROP, [0, 0]) if payload.len() == HEADER_BYTES + 8 => {
+                Ok(Self::Drop { stamp, below: Offset(u64::from_le_bytes(field(payload, HEADER_BYTES))) })
             }
-            (FORGET, [0, 0]) if payload.len() == HEAD + 8 => {
-                Ok(Self::Forget { stamp, keep: u64::from_le_bytes(field(payload, HEAD)) })
+            (EVICT_KEYS, [0, 0]) if payload.len() == HEADER_BYTES + 8 => {
+                Ok(Self::EvictKeys { stamp, keep: u64::from_le_bytes(field(payload, HEADER_BYTES)) })
             }
             _ => Err(malformed("kind")),
         }
@@ -256,9 +256,9 @@ impl Command {
 }
 
 fn begin(kind: u8, body: usize) -> Vec<u8> {
-    let mut out = Vec::with_capacity(HEAD + body);
+    let mut out = Vec::with_capacity(HEADER_BYTES + body);
     out.extend_from_slice(&[MAGIC, kind, 0, 0]);
-    out.resize(HEAD, 0);
+    out.resize(HEADER_BYTES, 0);
     out
 }
 
@@ -269,45 +269,45 @@ fn finish(mut out: Vec<u8>) -> Bytes {
 }
 
 fn checksum(payload: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&payload[..4]), &payload[HEAD..])
+    crc32c::crc32c_append(crc32c::crc32c(&payload[..4]), &payload[HEADER_BYTES..])
 }
 
 fn decode_seal(body: &[u8]) -> Option<(Index, Option<(Offset, Offset)>)> {
     let number = |at: usize| u64::from_le_bytes(field(body, at));
-    let merge = match body.len() {
-        PLAIN_SEAL => None,
-        MERGING_SEAL => Some((Offset(number(PLAIN_SEAL)), Offset(number(PLAIN_SEAL + 8)))),
+    let compaction = match body.len() {
+        PLAIN_SEAL_BYTES => None,
+        COMPACTING_SEAL_BYTES => Some((Offset(number(PLAIN_SEAL_BYTES)), Offset(number(PLAIN_SEAL_BYTES + 8)))),
         _ => return None,
     };
-    let known = body[..4] == ENCODING.to_le_bytes() && merge.is_none_or(|(from, to)| from <= to);
-    known.then(|| (Index(number(4)), merge))
+    let known = body[..4] == ENCODING.to_le_bytes() && compaction.is_none_or(|(from, to)| from <= to);
+    known.then(|| (Index(number(4)), compaction))
 }
 
 /// Returns the size of a sub-batch header.
-const fn sub_head(kind: u8) -> usize {
-    if kind == BATCH_WITH_BOUNDS { SUB + BOUND } else { SUB }
+const fn sub_header_bytes(kind: u8) -> usize {
+    if kind == BATCH_WITH_LIMITS { SUB_HEADER_BYTES + STREAM_LIMIT_BYTES } else { SUB_HEADER_BYTES }
 }
 
 fn decode_subs(kind: u8, payload: &Bytes) -> Option<Vec<SubBatch>> {
-    let count = u32::from_le_bytes(*payload.get(HEAD..)?.first_chunk()?) as usize;
+    let count = u32::from_le_bytes(*payload.get(HEADER_BYTES..)?.first_chunk()?) as usize;
     if !(1..=SUB_BATCHES_MAX).contains(&count) {
         return None;
     }
     let mut subs = Vec::with_capacity(count);
-    let mut at = HEAD + 4;
+    let mut at = HEADER_BYTES + 4;
     for _ in 0..count {
-        let head: &[u8; SUB] = payload.get(at..)?.first_chunk()?;
-        let start = at + sub_head(kind);
+        let header: &[u8; SUB_HEADER_BYTES] = payload.get(at..)?.first_chunk()?;
+        let start = at + sub_header_bytes(kind);
         let bound =
-            if kind == BATCH_WITH_BOUNDS { u32::from_le_bytes(*payload.get(at + SUB..)?.first_chunk()?) } else { 0 };
-        let end = start.checked_add(u32::from_le_bytes(field(head, 28)) as usize)?;
+            if kind == BATCH_WITH_LIMITS { u32::from_le_bytes(*payload.get(at + SUB_HEADER_BYTES..)?.first_chunk()?) } else { 0 };
+        let end = start.checked_add(u32::from_le_bytes(field(header, 28)) as usize)?;
         if end > payload.len() {
             return None;
         }
-        let part = u32::from_le_bytes(field(head, 24));
+        let part = u32::from_le_bytes(field(header, 24));
         subs.push(SubBatch {
-            key: Key(u128::from_le_bytes(field(head, 0))),
-            body: u64::from_le_bytes(field(head, 16)),
+            key: IdempotencyKey(u128::from_le_bytes(field(header, 0))),
+            body: u64::from_le_bytes(field(header, 16)),
             part: part & !RESTORED,
             restored: part & RESTORED != 0,
             streams_max: bound.checked_sub(1),

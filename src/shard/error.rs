@@ -1,6 +1,6 @@
 //! Errors of the shard state machine.
 
-use millpond_base::class::Class;
+use millpond_base::class::ErrorClass;
 use millpond_base::entry::Position;
 use millpond_base::id::{Index, Offset, ShardId, Term};
 use millpond_block::BlockError;
@@ -41,7 +41,7 @@ pub enum ShardError {
         "{shard}: segment verification failed: found {found_rows} records with digest {found:032x}, expected {rows} with digest \
          {expected:032x}"
     )]
-    Unproven {
+    VerificationFailed {
         shard: ShardId,
         /// The expected number of records.
         rows: u64,
@@ -56,15 +56,15 @@ pub enum ShardError {
 
 impl ShardError {
     /// Invalid input is refused. An inconsistent state or an unknown command stops the replica.
-    pub fn class(&self) -> Class {
+    pub fn class(&self) -> ErrorClass {
         match self {
-            Self::Malformed { .. } => Class::Refuse,
+            Self::Malformed { .. } => ErrorClass::Refuse,
             Self::Damaged { source, .. } => source.class(),
             Self::UnknownCommand { .. }
             | Self::OutOfOrder { .. }
             | Self::Snapshot { .. }
             | Self::Unreadable { .. }
-            | Self::Unproven { .. } => Class::Fatal,
+            | Self::VerificationFailed { .. } => ErrorClass::Fatal,
         }
     }
 }

@@ -15,9 +15,9 @@ use millpond_base::limits::{
 };
 use millpond_base::mutant;
 use millpond_block::BlockError;
-use millpond_block::ids::{Filter, Ids};
-use millpond_block::l0::{self, L0};
-use millpond_block::records::Records;
+use millpond_block::ids::{IdFilter, IdMinimizers};
+use millpond_block::l0::{self, L0Batch};
+use millpond_block::records::RecordReader;
 use millpond_block::rows::{Projection, Rows, Stream, Summary};
 
 /// A batch in the head, with its first offset and entry index.
@@ -26,13 +26,13 @@ pub struct HeadBatch {
     base: Offset,
     index: Index,
     time: u64,
-    l0: L0,
+    l0: L0Batch,
     /// A filter of the ids in the lines, built on the first id lookup.
-    ids: OnceLock<Filter>,
+    ids: OnceLock<IdFilter>,
 }
 
 impl HeadBatch {
-    pub(super) fn new(base: Offset, index: Index, time: u64, l0: L0) -> Self {
+    pub(super) fn new(base: Offset, index: Index, time: u64, l0: L0Batch) -> Self {
         Self { base, index, time, l0, ids: OnceLock::new() }
     }
 
@@ -61,7 +61,7 @@ impl HeadBatch {
     }
 
     /// Returns false if the lines certainly do not contain all of these ids. The first call scans all lines to build the filter.
-    pub fn may_hold(&self, ids: &Ids) -> Result<bool, BlockError> {
+    pub fn may_contain(&self, ids: &IdMinimizers) -> Result<bool, BlockError> {
         let filter = match self.ids.get() {
             Some(filter) => filter,
             None => {
@@ -73,7 +73,7 @@ impl HeadBatch {
     }
 
     /// Returns its records, with each column decoded lazily.
-    pub fn records(&self) -> Result<Records, BlockError> {
+    pub fn records(&self) -> Result<RecordReader, BlockError> {
         self.l0.records(self.base.0)
     }
 
@@ -101,7 +101,7 @@ pub(super) type Chunk = Arc<Vec<Arc<HeadBatch>>>;
 /// compressed, because it will soon be joined again.
 fn join(batches: &[Arc<HeadBatch>]) -> Option<HeadBatch> {
     let (first, last) = (batches.first()?, batches.last()?);
-    let parts: Vec<&L0> = batches.iter().map(|batch| &batch.l0).collect();
+    let parts: Vec<&L0Batch> = batches.iter().map(|batch| &batch.l0).collect();
     Some(HeadBatch::new(first.base, last.index, first.time, l0::join(&parts, batches.len() < rows(batches)).ok()?))
 }
 
@@ -111,14 +111,14 @@ fn rows(batches: &[Arc<HeadBatch>]) -> usize {
 
 /// The size of a set of batches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Taken {
+pub struct HeadSize {
     /// Uncompressed bytes of lines and metadata.
     pub raw: u64,
     /// Bytes in memory.
     pub memory: u64,
 }
 
-impl Taken {
+impl HeadSize {
     fn of(batch: &HeadBatch) -> Self {
         Self { raw: batch.summary().raw_bytes, memory: batch.memory() }
     }
@@ -139,8 +139,8 @@ pub(super) struct Head {
     chunks: VecDeque<Chunk>,
     /// The number of chunks at the end that no seal has cut.
     unsealed: usize,
-    all: Taken,
-    of_unsealed: Taken,
+    all: HeadSize,
+    unsealed_size: HeadSize,
     /// The last entry whose batch was joined. Payloads through it are no longer needed in memory.
     joined: Index,
 }
@@ -164,9 +164,9 @@ impl Head {
     }
 
     fn count(&mut self, batch: &HeadBatch) {
-        let taken = Taken::of(batch);
-        self.all.add(taken);
-        self.of_unsealed.add(taken);
+        let size = HeadSize::of(batch);
+        self.all.add(size);
+        self.unsealed_size.add(size);
     }
 
     /// Joins the last `JOINED_BATCHES` batches of the last chunk, if each uses at most `bytes_max` bytes.
@@ -181,9 +181,9 @@ impl Head {
         assert_eq!(joined.l0.len() as usize, rows(&chunk[from..]), "joining batches changed the number of records");
         let chunk = Arc::make_mut(chunk);
         for small in chunk.drain(from..) {
-            let taken = Taken::of(&small);
-            self.all.remove(taken);
-            self.of_unsealed.remove(taken);
+            let size = HeadSize::of(&small);
+            self.all.remove(size);
+            self.unsealed_size.remove(size);
         }
         self.joined = joined.index;
         self.count(&joined);
@@ -200,25 +200,25 @@ impl Head {
     /// Closes the current chunk and returns the batches since the previous cut, in order.
     pub(super) fn cut(&mut self) -> HeadView {
         let from = if mutant!(SealCutElsewhere) { 0 } else { self.chunks.len() - self.unsealed };
-        (self.unsealed, self.of_unsealed) = (0, Taken::default());
+        (self.unsealed, self.unsealed_size) = (0, HeadSize::default());
         HeadView { chunks: self.chunks.range(from..).cloned().collect() }
     }
 
-    pub(super) fn sealed(&mut self, through: Index) {
+    pub(super) fn release_sealed(&mut self, through: Index) {
         while self.chunks.len() > self.unsealed && self.chunks[0].last().is_some_and(|last| last.index <= through) {
             let chunk = self.chunks.pop_front().expect("the loop condition checked that a chunk exists");
-            chunk.iter().for_each(|batch| self.all.remove(Taken::of(batch)));
+            chunk.iter().for_each(|batch| self.all.remove(HeadSize::of(batch)));
         }
         let oldest = self.chunks.front().and_then(|chunk| chunk.first());
         assert!(oldest.is_none_or(|batch| batch.index > through), "no seal cut the head at entry {through}");
     }
 
-    pub(super) fn all(&self) -> Taken {
+    pub(super) fn all(&self) -> HeadSize {
         self.all
     }
 
-    pub(super) fn of_unsealed(&self) -> Taken {
-        self.of_unsealed
+    pub(super) fn unsealed_size(&self) -> HeadSize {
+        self.unsealed_size
     }
 
     pub(super) fn unsealed_since(&self) -> Option<u64> {

@@ -8,28 +8,28 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond_base::id::Key;
+use millpond_base::id::IdempotencyKey;
 use millpond_base::limits::{KEYS_PER_CHUNK, SNAPSHOT_VALUE_BYTES_MAX};
 use millpond_base::mutant;
 
 use super::ShardError;
 
-const STORED: usize = 44;
+const ENTRY_BYTES: usize = 44;
 
 /// The entry for one stored part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Remembered {
-    pub(super) key: Key,
+pub(super) struct KeyEntry {
+    pub(super) key: IdempotencyKey,
     pub(super) body: u64,
     pub(super) part: u32,
     pub(super) first: u64,
     pub(super) time: u64,
 }
 
-impl Remembered {
-    fn read(stored: &[u8; STORED]) -> Self {
+impl KeyEntry {
+    fn read(stored: &[u8; ENTRY_BYTES]) -> Self {
         Self {
-            key: Key(u128::from_le_bytes(field(stored, 0))),
+            key: IdempotencyKey(u128::from_le_bytes(field(stored, 0))),
             body: u64::from_le_bytes(field(stored, 16)),
             part: u32::from_le_bytes(field(stored, 24)),
             first: u64::from_le_bytes(field(stored, 28)),
@@ -37,8 +37,8 @@ impl Remembered {
         }
     }
 
-    fn stored(&self) -> [u8; STORED] {
-        let mut stored = [0; STORED];
+    fn stored(&self) -> [u8; ENTRY_BYTES] {
+        let mut stored = [0; ENTRY_BYTES];
         stored[..16].copy_from_slice(&self.key.0.to_le_bytes());
         stored[16..24].copy_from_slice(&self.body.to_le_bytes());
         stored[24..28].copy_from_slice(&self.part.to_le_bytes());
@@ -49,39 +49,39 @@ impl Remembered {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Keys {
-    log: Captured,
+pub(super) struct IdempotencyKeys {
+    list: KeyList,
     /// The number of entries evicted so far, which is the sequence number of the oldest entry.
-    forgotten: u64,
-    table: Table,
+    evicted: u64,
+    table: KeyTable,
 }
 
 /// The list of entries, oldest first. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Captured {
+pub(super) struct KeyList {
     /// Full chunks of `KEYS_PER_CHUNK` entries.
-    frozen: VecDeque<Arc<[[u8; STORED]]>>,
-    open: Vec<[u8; STORED]>,
+    frozen: VecDeque<Arc<[[u8; ENTRY_BYTES]]>>,
+    open: Vec<[u8; ENTRY_BYTES]>,
     /// The number of evicted entries at the start of the first chunk.
     skip: usize,
 }
 
-impl Captured {
+impl KeyList {
     fn len(&self) -> usize {
         self.frozen.len() * KEYS_PER_CHUNK + self.open.len() - self.skip
     }
 
-    fn get(&self, at: usize) -> Option<Remembered> {
+    fn get(&self, at: usize) -> Option<KeyEntry> {
         let at = at + self.skip;
         let stored = match self.frozen.get(at / KEYS_PER_CHUNK) {
             Some(chunk) => chunk.get(at % KEYS_PER_CHUNK),
             None => self.open.get(at - self.frozen.len() * KEYS_PER_CHUNK),
         };
-        stored.map(Remembered::read)
+        stored.map(KeyEntry::read)
     }
 
-    fn push(&mut self, remembered: &Remembered) {
-        self.open.push(remembered.stored());
+    fn push(&mut self, entry: &KeyEntry) {
+        self.open.push(entry.stored());
         if self.open.len() == KEYS_PER_CHUNK {
             self.frozen.push_back(self.open.as_slice().into());
             self.open.clear();
@@ -101,12 +101,12 @@ impl Captured {
 
     /// Encodes the entries in pieces of at most `SNAPSHOT_VALUE_BYTES_MAX` bytes.
     pub(super) fn encode(&self) -> Vec<Bytes> {
-        let per_piece = SNAPSHOT_VALUE_BYTES_MAX / STORED;
+        let per_piece = SNAPSHOT_VALUE_BYTES_MAX / ENTRY_BYTES;
         let mut pieces = Vec::with_capacity(self.len().div_ceil(per_piece));
         let mut piece = Vec::new();
         let all = self.frozen.iter().flat_map(|chunk| chunk.iter()).chain(&self.open).skip(self.skip);
         for stored in all {
-            if piece.len() == per_piece * STORED {
+            if piece.len() == per_piece * ENTRY_BYTES {
                 pieces.push(Bytes::from(std::mem::take(&mut piece)));
             }
             piece.extend_from_slice(stored);
@@ -115,7 +115,7 @@ impl Captured {
             pieces.push(piece.into());
         }
         let bytes: usize = pieces.iter().map(Bytes::len).sum();
-        assert_eq!(bytes, self.len() * STORED, "a snapshot must contain every idempotency key");
+        assert_eq!(bytes, self.len() * ENTRY_BYTES, "a snapshot must contain every idempotency key");
         pieces
     }
 }
@@ -123,84 +123,84 @@ impl Captured {
 /// A hash table with linear probing that indexes the list. A slot holds an entry's sequence number plus 1, or 0 if it is empty. A map that
 /// stored the keys would use five times as much memory.
 #[derive(Clone, Debug, Default)]
-struct Table {
+struct KeyTable {
     /// The length is a power of two, and at most three quarters of the slots are used.
-    places: Vec<u32>,
+    slots: Vec<u32>,
     taken: usize,
 }
 
 /// Sequence numbers in the table wrap around at this value, which is far above the key limit.
-const NUMBERS: u64 = 1 << 31;
+const SEQUENCE_MODULUS: u64 = 1 << 31;
 
 fn number(sequence: u64) -> u32 {
-    u32::try_from(sequence % NUMBERS).expect("the value is below 2^31") + 1
+    u32::try_from(sequence % SEQUENCE_MODULUS).expect("the value is below 2^31") + 1
 }
 
 /// Hashes a key to choose its first slot. Most keys are already hashes, but those from a backup restore are not.
-fn named(key: Key) -> usize {
+fn hash(key: IdempotencyKey) -> usize {
     let folded = (key.0 ^ (key.0 >> 64)) as u64;
     (folded.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize
 }
 
-impl Table {
+impl KeyTable {
     fn next(&self, at: usize) -> usize {
-        (at + 1) & (self.places.len() - 1)
+        (at + 1) & (self.slots.len() - 1)
     }
 
     /// Returns the number of probe steps from one slot to another.
     fn distance(&self, from: usize, to: usize) -> usize {
-        to.wrapping_sub(from) & (self.places.len() - 1)
+        to.wrapping_sub(from) & (self.slots.len() - 1)
     }
 
-    fn insert(&mut self, key: Key, sequence: u64) {
-        let mut at = named(key) & (self.places.len() - 1);
-        while self.places[at] != 0 {
+    fn insert(&mut self, key: IdempotencyKey, sequence: u64) {
+        let mut at = hash(key) & (self.slots.len() - 1);
+        while self.slots[at] != 0 {
             at = self.next(at);
         }
-        self.places[at] = number(sequence);
+        self.slots[at] = number(sequence);
         self.taken += 1;
     }
 }
 
-impl Keys {
+impl IdempotencyKeys {
     pub(super) fn decode(pieces: &[Bytes]) -> Result<Self, ShardError> {
         let malformed = ShardError::Snapshot { part: "idempotency keys" };
         let mut keys = Self::default();
         for piece in pieces {
-            let (stored, []) = piece.as_chunks::<STORED>() else { return Err(malformed) };
-            for remembered in stored.iter().map(Remembered::read) {
-                if keys.get(remembered.key, remembered.part).is_some() {
+            let (stored, []) = piece.as_chunks::<ENTRY_BYTES>() else { return Err(malformed) };
+            for entry in stored.iter().map(KeyEntry::read) {
+                if keys.get(entry.key, entry.part).is_some() {
                     return Err(malformed);
                 }
-                keys.append(&remembered);
+                keys.append(&entry);
             }
         }
         Ok(keys)
     }
 
     pub(super) fn len(&self) -> usize {
-        self.log.len()
+        self.list.len()
     }
 
     /// Returns the memory use in bytes, including chunks shared with a snapshot.
     pub(super) fn memory(&self) -> u64 {
-        let held = self.log.frozen.len() * KEYS_PER_CHUNK + self.log.open.capacity();
-        (held * STORED + self.table.places.len() * size_of::<u32>()) as u64
+        let held = self.list.frozen.len() * KEYS_PER_CHUNK + self.list.open.capacity();
+        (held * ENTRY_BYTES + self.table.slots.len() * size_of::<u32>()) as u64
     }
 
     /// Returns the body hash that a key was used with, if any of its parts is known.
-    pub(super) fn body(&self, key: Key) -> Option<u64> {
+    pub(super) fn body(&self, key: IdempotencyKey) -> Option<u64> {
         self.find(|known| known.key == key, key).map(|(_, known)| known.body)
     }
 
-    pub(super) fn get(&self, key: Key, part: u32) -> Option<Remembered> {
+    pub(super) fn get(&self, key: IdempotencyKey, part: u32) -> Option<KeyEntry> {
         self.find(|known| known.key == key && known.part == part, key).map(|(_, known)| known)
     }
 
     /// Returns the slot and the entry of the first match in the key's probe sequence.
-    fn find(&self, fits: impl Fn(&Remembered) -> bool, key: Key) -> Option<(usize, Remembered)> {
-        let mut at = named(key) & self.table.places.len().checked_sub(1)?;
-        while self.table.places[at] != 0 {
+    fn find(&self, fits: impl Fn(&KeyEntry) -> bool, key: IdempotencyKey) -> Option<(usize, KeyEntry)> {
+        let mut at = hash(key) & self.table.slots.len().checked_sub(1)?;
+        while self.table.slots[at] != 0 {
             let known = self.entry(at);
             if fits(&known) {
                 return Some((at, known));
@@ -211,83 +211,83 @@ impl Keys {
     }
 
     /// Returns the entry for an occupied slot.
-    fn entry(&self, at: usize) -> Remembered {
-        let behind = (u64::from(self.table.places[at] - 1) + NUMBERS - self.forgotten % NUMBERS) % NUMBERS;
-        let known = usize::try_from(behind).ok().and_then(|behind| self.log.get(behind));
+    fn entry(&self, at: usize) -> KeyEntry {
+        let behind = (u64::from(self.table.slots[at] - 1) + SEQUENCE_MODULUS - self.evicted % SEQUENCE_MODULUS) % SEQUENCE_MODULUS;
+        let known = usize::try_from(behind).ok().and_then(|behind| self.list.get(behind));
         known.expect("every table slot refers to a list entry")
     }
 
     /// Adds a new part, and evicts the oldest entries over `bound`.
-    pub(super) fn remember(&mut self, remembered: &Remembered, bound: usize) {
-        let is_new = self.get(remembered.key, remembered.part).is_none() || mutant!(KeyWithoutPart);
-        assert!(is_new, "part {} of a request was stored twice", remembered.part);
-        self.append(remembered);
+    pub(super) fn insert(&mut self, entry: &KeyEntry, bound: usize) {
+        let is_new = self.get(entry.key, entry.part).is_none() || mutant!(KeyWithoutPart);
+        assert!(is_new, "part {} of a request was stored twice", entry.part);
+        self.append(entry);
         self.keep(bound);
     }
 
     /// Evicts the oldest entries until at most `bound` remain.
     pub(super) fn keep(&mut self, bound: usize) {
         while self.len() > bound {
-            self.forget_oldest();
+            self.evict_oldest();
         }
     }
 
-    fn append(&mut self, remembered: &Remembered) {
-        let sequence = self.forgotten + self.log.len() as u64;
-        if (self.table.taken + 1) * 4 > self.table.places.len() * 3 {
-            self.size_table();
+    fn append(&mut self, entry: &KeyEntry) {
+        let sequence = self.evicted + self.list.len() as u64;
+        if (self.table.taken + 1) * 4 > self.table.slots.len() * 3 {
+            self.rebuild_table();
         }
-        self.log.push(remembered);
-        self.table.insert(remembered.key, sequence);
-        assert_eq!(self.table.taken, self.log.len(), "the key table and the key list differ after an insert");
+        self.list.push(entry);
+        self.table.insert(entry.key, sequence);
+        assert_eq!(self.table.taken, self.list.len(), "the key table and the key list differ after an insert");
     }
 
     /// Rebuilds the table with at least twice as many slots as entries.
-    fn size_table(&mut self) {
-        let places = (self.len() * 2 + 8).next_power_of_two();
-        self.table = Table { places: vec![0; places], taken: 0 };
+    fn rebuild_table(&mut self) {
+        let slots = (self.len() * 2 + 8).next_power_of_two();
+        self.table = KeyTable { slots: vec![0; slots], taken: 0 };
         for at in 0..self.len() {
-            let known = self.log.get(at).expect("the index is below the length");
-            self.table.insert(known.key, self.forgotten + at as u64);
+            let known = self.list.get(at).expect("the index is below the length");
+            self.table.insert(known.key, self.evicted + at as u64);
         }
     }
 
     /// Evicts the entries that are older than this shard time.
-    pub(super) fn forget_before(&mut self, time: u64) {
-        while self.log.get(0).is_some_and(|oldest| oldest.time < time) {
-            self.forget_oldest();
+    pub(super) fn evict_before(&mut self, time: u64) {
+        while self.list.get(0).is_some_and(|oldest| oldest.time < time) {
+            self.evict_oldest();
         }
     }
 
-    fn forget_oldest(&mut self) {
-        let Some(oldest) = self.log.get(0) else { return };
+    fn evict_oldest(&mut self) {
+        let Some(oldest) = self.list.get(0) else { return };
         let (at, _) = self.find(|known| *known == oldest, oldest.key).expect("every list entry is in the table");
-        self.take_out(at);
-        self.log.drop_oldest();
-        self.forgotten += 1;
-        assert_eq!(self.table.taken, self.log.len(), "the key table and the key list differ after an eviction");
-        if self.table.taken * 8 < self.table.places.len() && self.table.places.len() > KEYS_PER_CHUNK {
-            self.size_table();
+        self.remove_slot(at);
+        self.list.drop_oldest();
+        self.evicted += 1;
+        assert_eq!(self.table.taken, self.list.len(), "the key table and the key list differ after an eviction");
+        if self.table.taken * 8 < self.table.slots.len() && self.table.slots.len() > KEYS_PER_CHUNK {
+            self.rebuild_table();
         }
     }
 
     /// Empties a slot by backward-shift deletion, so that no probe sequence has a gap.
-    fn take_out(&mut self, mut hole: usize) {
+    fn remove_slot(&mut self, mut hole: usize) {
         let mut at = self.table.next(hole);
-        while self.table.places[at] != 0 {
-            let home = named(self.entry(at).key) & (self.table.places.len() - 1);
+        while self.table.slots[at] != 0 {
+            let home = hash(self.entry(at).key) & (self.table.slots.len() - 1);
             if self.table.distance(home, at) >= self.table.distance(hole, at) {
-                self.table.places[hole] = self.table.places[at];
+                self.table.slots[hole] = self.table.slots[at];
                 hole = at;
             }
             at = self.table.next(at);
         }
-        self.table.places[hole] = 0;
+        self.table.slots[hole] = 0;
         self.table.taken -= 1;
     }
 
-    pub(super) fn capture(&self) -> Captured {
-        self.log.clone()
+    pub(super) fn capture(&self) -> KeyList {
+        self.list.clone()
     }
 }
 
@@ -301,8 +301,8 @@ mod tests {
 
     use super::*;
 
-    fn part(key: u128, part: u32, time: u64) -> Remembered {
-        Remembered { key: Key(key), body: u64::try_from(key % 97).unwrap(), part, first: time * 3, time }
+    fn part(key: u128, part: u32, time: u64) -> KeyEntry {
+        KeyEntry { key: IdempotencyKey(key), body: u64::try_from(key % 97).unwrap(), part, first: time * 3, time }
     }
 
     proptest! {
@@ -315,14 +315,14 @@ mod tests {
             bound in 1_usize..60,
             clash in any::<bool>(),
         ) {
-            let (mut keys, mut list, mut time) = (Keys::default(), VecDeque::new(), 0);
+            let (mut keys, mut list, mut time) = (IdempotencyKeys::default(), VecDeque::new(), 0);
             for (key, number, later) in steps {
                 time += later;
-                keys.forget_before(time.saturating_sub(50));
-                list.retain(|known: &Remembered| known.time >= time.saturating_sub(50));
+                keys.evict_before(time.saturating_sub(50));
+                list.retain(|known: &KeyEntry| known.time >= time.saturating_sub(50));
                 let new = part(if clash { key << 64 | key } else { key }, number, time);
                 if keys.get(new.key, number).is_none() {
-                    keys.remember(&new, bound);
+                    keys.insert(&new, bound);
                     list.push_back(new);
                     list.drain(..list.len().saturating_sub(bound));
                 }
@@ -332,19 +332,19 @@ mod tests {
                     prop_assert_eq!(keys.body(known.key), Some(known.body));
                 }
             }
-            let restored = Keys::decode(&keys.capture().encode()).unwrap();
+            let restored = IdempotencyKeys::decode(&keys.capture().encode()).unwrap();
             prop_assert_eq!(restored.capture().encode(), keys.capture().encode());
         }
     }
 
     #[test]
     fn keys_are_compact_and_eviction_frees_their_memory() {
-        let mut keys = Keys::default();
+        let mut keys = IdempotencyKeys::default();
         for key in 0..100_000_u64 {
-            keys.remember(&part(u128::from(key) * 0x1_0000_0001_0001, 0, key), 100_000);
+            keys.insert(&part(u128::from(key) * 0x1_0000_0001_0001, 0, key), 100_000);
         }
         assert!(keys.memory() < 100_000 * 60, "{}", keys.memory());
-        keys.forget_before(99_000);
+        keys.evict_before(99_000);
         assert_eq!(keys.len(), 1_000);
         assert!(keys.memory() < 1_000_000, "{}", keys.memory());
     }
@@ -352,8 +352,8 @@ mod tests {
     #[test]
     fn a_snapshot_with_a_duplicate_or_truncated_entry_is_rejected() {
         let stored = part(1, 0, 1).stored();
-        assert!(Keys::decode(&[Bytes::copy_from_slice(&stored)]).is_ok());
-        assert!(Keys::decode(&[Bytes::from([stored, stored].concat())]).is_err());
-        assert!(Keys::decode(&[Bytes::copy_from_slice(&stored[1..])]).is_err());
+        assert!(IdempotencyKeys::decode(&[Bytes::copy_from_slice(&stored)]).is_ok());
+        assert!(IdempotencyKeys::decode(&[Bytes::from([stored, stored].concat())]).is_err());
+        assert!(IdempotencyKeys::decode(&[Bytes::copy_from_slice(&stored[1..])]).is_err());
     }
 }

@@ -10,29 +10,29 @@ mod fetched;
 mod head;
 mod keys;
 pub mod lifecycle;
-mod merge;
+mod compact;
 mod seal;
 mod streams;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keys::{Keys, Remembered};
+use keys::{IdempotencyKeys, KeyEntry};
 use millpond_base::entry::{Position, ShardSnapshot};
-use millpond_base::id::{Index, Key, Offset, ShardId, Term};
+use millpond_base::id::{Index, IdempotencyKey, Offset, ShardId, Term};
 use millpond_base::limits;
 use millpond_base::mutant;
-use millpond_block::l0::L0;
+use millpond_block::l0::L0Batch;
 use millpond_block::rows::Stream;
 use serde::{Deserialize, Serialize};
-use streams::Streams;
+use streams::ActiveStreams;
 
 pub use command::{Command, SubBatch};
 pub use error::ShardError;
-pub use fetched::prove_fetched;
-pub use head::{HeadBatch, HeadView, Taken};
-pub use merge::merge;
-pub use seal::{Proof, SealJob, SealedBlock};
+pub use fetched::verify_fetched;
+pub use head::{HeadBatch, HeadView, HeadSize};
+pub use compact::compact;
+pub use seal::{VerifiedDigest, SealJob, SealedBlock};
 
 /// Limits on a shard's state. They must be equal on all replicas, or the replicas diverge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,31 +40,31 @@ pub struct ShardOptions {
     /// The maximum number of idempotency keys, counting each part of a request. The oldest are evicted first.
     pub keys: usize,
     /// How long an idempotency key is kept, in milliseconds of shard time.
-    pub key_life: u64,
+    pub key_ttl: u64,
     /// The maximum number of active streams per tenant.
     pub streams_per_tenant: usize,
     /// A stream that is idle for this many milliseconds is evicted if its tenant reaches the stream limit.
-    pub stream_life: u64,
+    pub stream_ttl: u64,
 }
 
 impl Default for ShardOptions {
     fn default() -> Self {
         let milliseconds =
-            |life: std::time::Duration| u64::try_from(life.as_millis()).expect("the limits are a few hours");
+            |ttl: std::time::Duration| u64::try_from(ttl.as_millis()).expect("the limits are a few hours");
         Self {
             keys: limits::KEYS_PER_SHARD_MAX,
-            key_life: milliseconds(limits::KEY_LIFE),
+            key_ttl: milliseconds(limits::KEY_TTL),
             streams_per_tenant: limits::STREAMS_PER_TENANT_MAX,
-            stream_life: milliseconds(limits::STREAM_LIFE),
+            stream_ttl: milliseconds(limits::STREAM_TTL),
         }
     }
 }
 
 /// The result of applying one entry to a shard.
 #[derive(Clone, Debug)]
-pub enum Applied {
+pub enum ShardApplyResult {
     /// A batch was applied. Has one result per sub-batch, in order.
-    Batch(Vec<Verdict>),
+    Batch(Vec<SubBatchResult>),
     /// The head was cut. Everything through this entry must be written as a segment and a snapshot.
     Seal(Arc<SealJob>),
     /// A drop command was applied, whether or not it dropped anything.
@@ -77,17 +77,17 @@ pub enum Applied {
 
 /// The result of one sub-batch, with the key and part that identify it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Verdict {
+pub struct SubBatchResult {
     /// The request's idempotency key.
-    pub key: Key,
+    pub key: IdempotencyKey,
     /// The number of the request's part within this shard.
     pub part: u32,
-    pub outcome: Outcome,
+    pub outcome: SubBatchOutcome,
 }
 
 /// Whether a sub-batch was stored, and if not, why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
+pub enum SubBatchOutcome {
     /// The records were added to the head.
     Stored {
         first: Offset,
@@ -112,7 +112,7 @@ pub enum Outcome {
         first: Offset,
         /// The number of records stored.
         rows: u32,
-        refused: Refused,
+        refused: RefusedStreams,
     },
     /// The part is a duplicate of one that was partially stored, and was not stored again.
     KnownInPart {
@@ -123,16 +123,16 @@ pub enum Outcome {
 
 /// The streams and records of a part that were refused because of the stream limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refused {
+pub struct RefusedStreams {
     pub streams: u32,
     pub rows: u32,
     /// The indexes in the batch of the first few refused streams.
-    pub named: [Option<u32>; limits::REFUSALS_NAMED_MAX],
+    pub named: [Option<u32>; limits::REFUSALS_LISTED_MAX],
 }
 
-impl Refused {
+impl RefusedStreams {
     /// Describes the records of `batch` that are missing from `kept`. `keep` has one flag per stream.
-    fn of(batch: &L0, kept: &L0, keep: &[bool]) -> Self {
+    fn of(batch: &L0Batch, kept: &L0Batch, keep: &[bool]) -> Self {
         let mut refused = (0_u32..).zip(keep).filter(|(_, kept)| !**kept).map(|(stream, _)| stream);
         let named = std::array::from_fn(|_| refused.next());
         let streams = keep.iter().fold(0, |streams, kept| streams + u32::from(!*kept));
@@ -141,7 +141,7 @@ impl Refused {
 }
 
 /// A flag in an idempotency key's offset that marks a partially stored part. Real offsets never reach this bit.
-const IN_PART: u64 = 1 << 63;
+const PARTIAL_FLAG: u64 = 1 << 63;
 
 /// Checks that retention has dropped only records that a seal has cut, and that seals have cut only existing records.
 fn assert_offsets_ordered(shard: ShardId, first: Offset, cut: Offset, next: Offset) {
@@ -165,8 +165,8 @@ pub struct Shard {
     next_offset: Offset,
     /// Shard time, in milliseconds since the Unix epoch.
     time: u64,
-    keys: Keys,
-    streams: Streams,
+    keys: IdempotencyKeys,
+    streams: ActiveStreams,
     head: head::Head,
 }
 
@@ -181,8 +181,8 @@ impl Shard {
             cut_offset: Offset(0),
             next_offset: Offset(0),
             time: 0,
-            keys: Keys::default(),
-            streams: Streams::default(),
+            keys: IdempotencyKeys::default(),
+            streams: ActiveStreams::default(),
             head: head::Head::default(),
         }
     }
@@ -190,7 +190,7 @@ impl Shard {
     /// Restores a shard from a snapshot, with an empty head.
     pub fn restore(snapshot: &ShardSnapshot, options: ShardOptions) -> Result<Self, ShardError> {
         let ordered = snapshot.first_offset <= snapshot.next_offset || mutant!(OffsetsReused);
-        if !ordered || snapshot.next_offset.0 >= IN_PART / 2 {
+        if !ordered || snapshot.next_offset.0 >= PARTIAL_FLAG / 2 {
             return Err(ShardError::Snapshot { part: "offsets" });
         }
         Ok(Self {
@@ -204,8 +204,8 @@ impl Shard {
                 Some(_) | None => snapshot.next_offset,
             },
             time: snapshot.time,
-            keys: Keys::decode(&snapshot.keys)?,
-            streams: Streams::decode(&snapshot.streams)?,
+            keys: IdempotencyKeys::decode(&snapshot.keys)?,
+            streams: ActiveStreams::decode(&snapshot.streams)?,
             head: head::Head::default(),
         })
     }
@@ -214,43 +214,43 @@ impl Shard {
     ///
     /// # Errors
     /// Fails, without changing the state, if the entry is out of order or its command tag is unknown. The replica must then stop.
-    pub fn apply(&mut self, index: Index, term: Term, payload: &Bytes) -> Result<Applied, ShardError> {
+    pub fn apply(&mut self, index: Index, term: Term, payload: &Bytes) -> Result<ShardApplyResult, ShardError> {
         if index <= self.applied.index || term < self.applied.term {
             return Err(ShardError::OutOfOrder { shard: self.id, applied: self.applied, index, term });
         }
         Command::check_tag(payload)?;
         if mutant!(KeysForgottenByTerm) && term > self.applied.term {
-            self.keys = Keys::default();
+            self.keys = IdempotencyKeys::default();
         }
         self.applied = Position { index, term };
         if payload.is_empty() {
-            return Ok(Applied::Nothing);
+            return Ok(ShardApplyResult::Nothing);
         }
-        let Ok(command) = Command::decode(payload) else { return Ok(Applied::Malformed) };
+        let Ok(command) = Command::decode(payload) else { return Ok(ShardApplyResult::Malformed) };
         let applied = self.apply_command(index, command);
         assert_offsets_ordered(self.id, self.first_offset, self.cut_offset, self.next_offset);
         Ok(applied)
     }
 
-    fn apply_command(&mut self, index: Index, command: Command) -> Applied {
+    fn apply_command(&mut self, index: Index, command: Command) -> ShardApplyResult {
         match command {
-            Command::Batch { stamp, subs, in_part } => {
+            Command::Batch { stamp, subs, allow_partial } => {
                 self.advance_time(stamp);
-                Applied::Batch(subs.iter().map(|sub| self.apply_sub_batch(index, sub, in_part)).collect())
+                ShardApplyResult::Batch(subs.iter().map(|sub| self.apply_sub_batch(index, sub, allow_partial)).collect())
             }
-            Command::Forget { stamp, keep } => {
+            Command::EvictKeys { stamp, keep } => {
                 self.advance_time(stamp);
                 self.keys.keep(usize::try_from(keep).unwrap_or(usize::MAX));
-                Applied::Nothing
+                ShardApplyResult::Nothing
             }
-            Command::Seal { stamp, hold, merge } => {
+            Command::Seal { stamp, hold, compaction } => {
                 self.advance_time(stamp);
-                Applied::Seal(Arc::new(self.cut(hold, merge)))
+                ShardApplyResult::Seal(Arc::new(self.cut(hold, compaction)))
             }
             Command::Drop { stamp, below } => {
                 self.advance_time(stamp);
                 self.drop_below(below);
-                Applied::Dropped
+                ShardApplyResult::Dropped
             }
         }
     }
@@ -265,52 +265,52 @@ impl Shard {
 
     fn advance_time(&mut self, stamp: u64) {
         self.time = self.time.max(stamp);
-        self.keys.forget_before(self.time.saturating_sub(self.options.key_life));
+        self.keys.evict_before(self.time.saturating_sub(self.options.key_ttl));
     }
 
-    fn apply_sub_batch(&mut self, index: Index, sub: &SubBatch, in_part: bool) -> Verdict {
-        let outcome = self.judge(index, sub, in_part);
-        Verdict { key: sub.key, part: sub.part, outcome }
+    fn apply_sub_batch(&mut self, index: Index, sub: &SubBatch, in_part: bool) -> SubBatchResult {
+        let outcome = self.check_and_store(index, sub, in_part);
+        SubBatchResult { key: sub.key, part: sub.part, outcome }
     }
 
-    fn judge(&mut self, index: Index, sub: &SubBatch, in_part: bool) -> Outcome {
+    fn check_and_store(&mut self, index: Index, sub: &SubBatch, in_part: bool) -> SubBatchOutcome {
         if self.keys.body(sub.key).is_some_and(|body| body != sub.body) {
-            return Outcome::Conflict;
+            return SubBatchOutcome::Conflict;
         }
         let part = if mutant!(KeyWithoutPart) { 0 } else { sub.part };
         if let Some(known) = self.keys.get(sub.key, part) {
-            let first = Offset(known.first & !IN_PART);
-            return if known.first & IN_PART == 0 { Outcome::Known { first } } else { Outcome::KnownInPart { first } };
+            let first = Offset(known.first & !PARTIAL_FLAG);
+            return if known.first & PARTIAL_FLAG == 0 { SubBatchOutcome::Known { first } } else { SubBatchOutcome::KnownInPart { first } };
         }
         if sub.part > 0 && self.keys.get(sub.key, sub.part - 1).is_none() {
-            return Outcome::Gap;
+            return SubBatchOutcome::Gap;
         }
-        let Ok(l0) = L0::open(sub.batch.clone()) else { return Outcome::Malformed };
+        let Ok(l0) = L0Batch::open(sub.batch.clone()) else { return SubBatchOutcome::Malformed };
         let own = sub.streams_max.map_or(usize::MAX, |most| most as usize);
         let options = ShardOptions { streams_per_tenant: self.options.streams_per_tenant.min(own), ..self.options };
         if sub.restored || self.streams.admit(l0.streams(), self.time, &options) {
             let (first, rows) = self.store(index, sub, l0, 0);
-            return Outcome::Stored { first, rows };
+            return SubBatchOutcome::Stored { first, rows };
         }
         let keep = if in_part { self.streams.admit_each(l0.streams(), self.time, &options) } else { Vec::new() };
         if !keep.contains(&true) {
-            return Outcome::TooManyStreams;
+            return SubBatchOutcome::TooManyStreams;
         }
-        let Ok(kept) = l0.only(&keep) else { return Outcome::Malformed };
-        let refused = Refused::of(&l0, &kept, &keep);
-        let (first, rows) = self.store(index, sub, kept, IN_PART);
-        Outcome::StoredInPart { first, rows, refused }
+        let Ok(kept) = l0.filter_streams(&keep) else { return SubBatchOutcome::Malformed };
+        let refused = RefusedStreams::of(&l0, &kept, &keep);
+        let (first, rows) = self.store(index, sub, kept, PARTIAL_FLAG);
+        SubBatchOutcome::StoredInPart { first, rows, refused }
     }
 
     /// Adds a part's records to the head and records its idempotency key. Returns the first offset and the number of records.
-    fn store(&mut self, index: Index, sub: &SubBatch, l0: L0, mark: u64) -> (Offset, u32) {
+    fn store(&mut self, index: Index, sub: &SubBatch, l0: L0Batch, mark: u64) -> (Offset, u32) {
         let (first, rows) = (self.next_offset, l0.len());
         self.next_offset = Offset(first.0 + u64::from(rows));
-        assert!(self.next_offset.0 < IN_PART, "{}: offset {first} would overlap the partial-store flag", self.id);
+        assert!(self.next_offset.0 < PARTIAL_FLAG, "{}: offset {first} would overlap the partial-store flag", self.id);
         let SubBatch { key, body, part, .. } = *sub;
-        let remembered = Remembered { key, body, part, first: first.0 | mark, time: self.time };
-        self.keys.remember(&remembered, self.options.keys);
-        let known = self.streams.known(l0.streams());
+        let remembered = KeyEntry { key, body, part, first: first.0 | mark, time: self.time };
+        self.keys.insert(&remembered, self.options.keys);
+        let known = self.streams.share_labels(l0.streams());
         self.head.push(HeadBatch::new(first, index, self.time, l0.share_streams(known)));
         (first, rows)
     }
@@ -318,7 +318,7 @@ impl Shard {
     /// Cuts the head. The compaction is skipped if retention has dropped part of its range since it was proposed, because its output would
     /// bring those records back.
     fn cut(&mut self, hold: Index, merge: Option<(Offset, Offset)>) -> SealJob {
-        let merge = merge.filter(|(from, to)| *from >= self.first_offset && *to < self.cut_offset);
+        let compaction = merge.filter(|(from, to)| *from >= self.first_offset && *to < self.cut_offset);
         let batches = self.head.cut();
         let start = batches.iter().next().map_or(self.next_offset, |batch| batch.base());
         let end = batches.iter().last().map_or(self.next_offset, |batch| batch.end());
@@ -332,7 +332,7 @@ impl Shard {
         self.cut_offset = self.next_offset;
         SealJob {
             hold,
-            merge,
+            compaction,
             shard: self.id,
             position: self.applied,
             first_offset: self.first_offset,
@@ -345,8 +345,8 @@ impl Shard {
     }
 
     /// Returns equal streams that share the shard's label sets where possible, so that long-lived copies use no extra memory.
-    pub fn known(&self, streams: &[Stream]) -> Vec<Stream> {
-        self.streams.known(streams)
+    pub fn share_labels(&self, streams: &[Stream]) -> Vec<Stream> {
+        self.streams.share_labels(streams)
     }
 
     pub fn id(&self) -> ShardId {
@@ -379,17 +379,17 @@ impl Shard {
     }
 
     /// Returns the size of the head, including batches that are being sealed.
-    pub fn head(&self) -> Taken {
+    pub fn head(&self) -> HeadSize {
         self.head.all()
     }
 
     /// Returns the size of the batches that no seal has cut yet.
-    pub fn unsealed(&self) -> Taken {
-        self.head.of_unsealed()
+    pub fn unsealed(&self) -> HeadSize {
+        self.head.unsealed_size()
     }
 
     /// Returns the last entry whose payload the head no longer references. The Raft log may evict it from memory.
-    pub fn joined(&self) -> Index {
+    pub fn evictable_through(&self) -> Index {
         self.head.joined()
     }
 
@@ -419,9 +419,9 @@ impl Shard {
     }
 
     /// Removes the batches through this seal entry from the head. Call it once their segment is registered.
-    pub fn sealed(&mut self, through: Index) {
+    pub fn release_sealed(&mut self, through: Index) {
         assert!(through <= self.applied.index, "{}: the seal at entry {through} was never applied", self.id);
-        self.head.sealed(through);
+        self.head.release_sealed(through);
     }
 }
 

@@ -22,12 +22,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond_base::class::Class;
+use millpond_base::class::ErrorClass;
 use millpond_base::entry::SegmentMeta;
 use millpond_base::id::{Index, Offset};
 use millpond_base::mutant;
 
-use millpond_base::{limits, merging, retention};
+use millpond_base::{limits, compaction, retention};
 
 /// Settings that are fixed while a replica runs.
 #[derive(Clone, Debug)]
@@ -40,8 +40,8 @@ pub struct LifecycleOptions {
     pub idle_after: Duration,
     /// An idle head with at least this many raw bytes is sealed.
     pub idle_bytes_min: u64,
-    pub retention: Arc<retention::Policy>,
-    pub compaction: merging::Policy,
+    pub retention: Arc<retention::RetentionPolicy>,
+    pub compaction: compaction::CompactionPolicy,
 }
 
 /// Read-only access to the replica and its node. It is a trait so that costly values are computed only if a decision needs them.
@@ -153,7 +153,7 @@ pub enum Event {
     /// The snapshot is durable.
     SnapshotWritten { through: Index },
     /// Writing the segment or the snapshot failed.
-    WriteFailed { through: Index, stage: SealStage, class: Class, error: String },
+    WriteFailed { through: Index, stage: SealStage, class: ErrorClass, error: String },
 }
 
 /// An action for the replica actor.
@@ -280,7 +280,7 @@ impl Lifecycle {
             Event::SnapshotWritten { through } => self.snapshot_written(through, out),
             Event::WriteFailed { through, stage, .. } if !self.awaits(through, stage) => {}
             // Nothing has been released yet, so a write that hit a full disk can be repeated.
-            Event::WriteFailed { through, class, error, .. } if class == Class::Retry => {
+            Event::WriteFailed { through, class, error, .. } if class == ErrorClass::Retry => {
                 out.push(Effect::RetryLater { through, delay: limits::SEAL_RETRY, error });
             }
             Event::WriteFailed { through, error, .. } => out.push(Effect::Stop { through, error }),
@@ -307,7 +307,7 @@ impl Lifecycle {
         let idle = uptime.saturating_sub(self.last_growth.1) >= self.options.idle_after;
         let large = progress.unsealed_bytes >= self.options.idle_bytes_min;
         let slow = !large && (idle || older_than(self.options.idle_after));
-        let compacts = || tick.is_multiple_of(limits::MERGE_TICKS) && self.due_compaction(&progress, context).is_some();
+        let compacts = || tick.is_multiple_of(limits::COMPACTION_TICKS) && self.due_compaction(&progress, context).is_some();
         if older_than(self.options.head_age_max) || idle && large || slow && compacts() {
             self.request_seal(context, out);
         }
@@ -433,7 +433,7 @@ impl Lifecycle {
         match outcome {
             CompactionOutcome::Compacted => {}
             CompactionOutcome::Damaged(offset) => out.push(Effect::MarkUnreadable(offset)),
-            CompactionOutcome::Failed => self.compact_after = context.uptime() + limits::MERGE_RETRY,
+            CompactionOutcome::Failed => self.compact_after = context.uptime() + limits::COMPACTION_RETRY,
         }
         out.push(Effect::Resume);
     }
@@ -456,12 +456,12 @@ impl Lifecycle {
 
 impl ReplicaProgress {
     /// Returns the first offset to keep, if any segments have expired. `now` is in nanoseconds since the Unix epoch.
-    pub fn expired_below(&self, policy: &retention::Policy, segments: &[SegmentStatus], now: i64) -> Option<Offset> {
+    pub fn expired_below(&self, policy: &retention::RetentionPolicy, segments: &[SegmentStatus], now: i64) -> Option<Offset> {
         if !policy.drops() {
             return None;
         }
         let live = &segments[segments.partition_point(|segment| segment.meta.to < self.first_offset)..];
-        policy.first_to_stay(live.iter().map(|segment| &segment.meta), milliseconds(now).max(self.shard_time))
+        policy.first_to_keep(live.iter().map(|segment| &segment.meta), milliseconds(now).max(self.shard_time))
     }
 
     /// Returns true if dropped segments are still on disk and the head has no record that would trigger a seal.
@@ -472,7 +472,7 @@ impl ReplicaProgress {
     /// Returns the first and last offset of the segments to compact next. The range has no dropped or unreadable segment.
     pub fn next_compaction(
         &self,
-        policy: &merging::Policy,
+        policy: &compaction::CompactionPolicy,
         segments: &[SegmentStatus],
         busy: bool,
     ) -> Option<(Offset, Offset)> {

@@ -14,32 +14,32 @@ use millpond_base::entry::{Position, SegmentMeta, ShardSnapshot};
 use millpond_base::id::{Index, Offset, ShardId};
 use millpond_base::limits::SEAL_RAW_BYTES_MAX;
 use millpond_base::mutant;
-use millpond_block::l1::{Encoder, L1};
+use millpond_block::l1::{BlockEncoder, L1Block};
 use millpond_block::rows::{Projection, Rows, Stream, Summary};
 
-use super::keys::Captured;
-use super::streams::Streams;
+use super::keys::KeyList;
+use super::streams::ActiveStreams;
 use super::{HeadView, ShardError};
 
 /// The records that a seal cut from the head, and the shard's state at that entry.
 #[derive(Clone, Debug)]
 pub struct SealJob {
     pub(super) hold: Index,
-    pub(super) merge: Option<(Offset, Offset)>,
+    pub(super) compaction: Option<(Offset, Offset)>,
     pub(super) shard: ShardId,
     pub(super) position: Position,
     pub(super) first_offset: Offset,
     pub(super) next_offset: Offset,
     pub(super) time: u64,
-    pub(super) keys: Captured,
-    pub(super) streams: Streams,
+    pub(super) keys: KeyList,
+    pub(super) streams: ActiveStreams,
     pub(super) batches: HeadView,
 }
 
 /// One encoded block of a segment.
 #[derive(Clone, Debug)]
 pub struct SealedBlock {
-    /// The block in [`L1`] format.
+    /// The block in [`L1Block`] format.
     pub bytes: Bytes,
     pub summary: Summary,
     /// The block's distinct streams, sorted.
@@ -48,7 +48,7 @@ pub struct SealedBlock {
 
 /// The digest and summary of blocks that passed verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Proof {
+pub struct VerifiedDigest {
     /// The sum of the record digests. It is the same on every replica.
     pub digest: u128,
     /// The combined summary of all blocks.
@@ -57,7 +57,7 @@ pub struct Proof {
 
 /// A reference to a record in the head, with the timestamp to sort by.
 #[derive(Clone, Copy)]
-struct WaitingRow {
+struct RowRef {
     timestamp: i64,
     batch: u32,
     row: u32,
@@ -84,8 +84,8 @@ impl SealJob {
     }
 
     /// Returns the first and last offset of the older segments to compact.
-    pub fn merge(&self) -> Option<(Offset, Offset)> {
-        self.merge
+    pub fn compaction(&self) -> Option<(Offset, Offset)> {
+        self.compaction
     }
 
     /// Returns the first and last offset of the sealed records. `None` means that there are none and no segment is written.
@@ -119,7 +119,7 @@ impl SealJob {
     pub fn encode<E: From<ShardError>>(
         &self,
         write: impl FnMut(SealedBlock) -> Result<(), E>,
-    ) -> Result<Option<Proof>, E> {
+    ) -> Result<Option<VerifiedDigest>, E> {
         self.encode_in_sets(SEAL_RAW_BYTES_MAX as u64, write)
     }
 
@@ -127,7 +127,7 @@ impl SealJob {
         &self,
         set_bytes: u64,
         mut write: impl FnMut(SealedBlock) -> Result<(), E>,
-    ) -> Result<Option<Proof>, E> {
+    ) -> Result<Option<VerifiedDigest>, E> {
         let batches: Vec<_> = self.batches.iter().collect();
         if batches.is_empty() {
             return Ok(None);
@@ -135,30 +135,30 @@ impl SealJob {
         let mut sorted = self.sort()?;
         let mut applied = Digest::default();
         let mut sealed = Digest::default();
-        let mut encoder = Encoder::new();
+        let mut encoder = BlockEncoder::new();
         let mut summary: Option<Summary> = None;
         for set in sorted.sets(set_bytes) {
-            let kept = self.inflate(&mut sorted, &set, (set.start == 0).then_some(&mut applied))?;
+            let kept = self.decompress(&mut sorted, &set, (set.start == 0).then_some(&mut applied))?;
             let mut stream = sorted.stream_at(set.start);
             for at in set.clone() {
                 if at == sorted.ends[stream] {
                     stream = sorted.stream_at(at);
                 }
-                let place = sorted.places[at];
-                let (rows, row) = (&kept[place.batch as usize], place.row as usize);
+                let row_ref = sorted.row_refs[at];
+                let (rows, row) = (&kept[row_ref.batch as usize], row_ref.row as usize);
                 let metadata = rows.metadata_bytes(row);
                 let stream = &sorted.streams[stream];
-                encoder.push(stream, rows.offset(row), place.timestamp, rows.line(row).as_bytes(), metadata);
+                encoder.push(stream, rows.offset(row), row_ref.timestamp, rows.line(row).as_bytes(), metadata);
                 if encoder.is_full() || at + 1 == set.end {
-                    let block = prove(self.shard, encoder.finish(), &mut sealed)?;
-                    summary = Some(summary.map_or(block.summary, |all| join(all, block.summary)));
+                    let block = verify_block(self.shard, encoder.finish(), &mut sealed)?;
+                    summary = Some(summary.map_or(block.summary, |all| join_summaries(all, block.summary)));
                     write(block)?;
                 }
             }
         }
         let summary = summary.expect("every batch has a record");
         if applied != sealed || Some((Offset(summary.first_offset), Offset(summary.last_offset))) != self.offsets() {
-            return Err(E::from(ShardError::Unproven {
+            return Err(E::from(ShardError::VerificationFailed {
                 shard: self.shard,
                 rows: applied.rows,
                 expected: applied.sum,
@@ -166,7 +166,7 @@ impl SealJob {
                 found: sealed.sum,
             }));
         }
-        Ok(Some(Proof { digest: sealed.sum, summary }))
+        Ok(Some(VerifiedDigest { digest: sealed.sum, summary }))
     }
 
     /// Returns the digest of the applied records, which [`SealJob::encode`] verifies its blocks against.
@@ -183,7 +183,7 @@ impl SealJob {
         ShardError::Damaged { shard: self.shard, offset, source }
     }
 
-    fn sort(&self) -> Result<Sorted, ShardError> {
+    fn sort(&self) -> Result<SortedRows, ShardError> {
         let mut ranks: BTreeMap<&Stream, usize> = BTreeMap::new();
         for batch in self.batches.iter() {
             ranks.extend(batch.streams().iter().map(|stream| (stream, 0)));
@@ -191,7 +191,7 @@ impl SealJob {
         for (rank, (_, slot)) in ranks.iter_mut().enumerate() {
             *slot = rank;
         }
-        let mut by_stream: Vec<Vec<WaitingRow>> = vec![Vec::new(); ranks.len()];
+        let mut by_stream: Vec<Vec<RowRef>> = vec![Vec::new(); ranks.len()];
         let mut costs = Vec::new();
         let mut starts = Vec::new();
         let mut total = 0;
@@ -200,34 +200,34 @@ impl SealJob {
             let local: Vec<usize> = rows.streams().iter().map(|stream| ranks[stream]).collect();
             let number = u32::try_from(number).expect("a head has fewer than 2^32 batches");
             for (row, stream) in (0_u32..).zip(rows.stream_indexes()) {
-                let place = WaitingRow { timestamp: rows.timestamp(row as usize), batch: number, row };
-                by_stream[local[*stream as usize]].push(place);
+                let row_ref = RowRef { timestamp: rows.timestamp(row as usize), batch: number, row };
+                by_stream[local[*stream as usize]].push(row_ref);
             }
             costs.push(batch.summary().raw_bytes / rows.len() as u64);
             starts.push(total);
             total += rows.len();
         }
-        let mut places = Vec::with_capacity(total);
+        let mut row_refs = Vec::with_capacity(total);
         let mut ends = Vec::with_capacity(by_stream.len());
         for mut stream in by_stream {
             // The sort is stable, so equal timestamps stay in offset order. Sorted input takes one pass.
-            stream.sort_by_key(|place| place.timestamp);
-            places.append(&mut stream);
-            ends.push(places.len());
+            stream.sort_by_key(|row_ref| row_ref.timestamp);
+            row_refs.append(&mut stream);
+            ends.push(row_refs.len());
         }
-        assert_eq!(places.len(), total, "sorting the head changed the number of records");
+        assert_eq!(row_refs.len(), total, "sorting the head changed the number of records");
         let mut ranked = vec![0; total];
-        for (at, place) in places.iter().enumerate() {
-            ranked[starts[place.batch as usize] + place.row as usize] = at;
+        for (at, row_ref) in row_refs.iter().enumerate() {
+            ranked[starts[row_ref.batch as usize] + row_ref.row as usize] = at;
         }
         let streams = ranks.into_keys().cloned().collect();
-        Ok(Sorted { streams, places, ends, ranked, starts, costs })
+        Ok(SortedRows { streams, row_refs, ends, ranked, starts, costs })
     }
 
     /// Decompresses the batches and keeps the rows whose sorted position is in `set`. Updates `sorted` to refer to the kept rows.
-    fn inflate(
+    fn decompress(
         &self,
-        sorted: &mut Sorted,
+        sorted: &mut SortedRows,
         set: &std::ops::Range<usize>,
         mut applied: Option<&mut Digest>,
     ) -> Result<Vec<Rows>, ShardError> {
@@ -244,7 +244,7 @@ impl SealJob {
             }
             let mut picked = Vec::new();
             for (row, at) in ranked.iter().enumerate().filter(|(_, at)| set.contains(at)) {
-                sorted.places[*at].row = u32::try_from(picked.len()).expect("a batch has fewer than 2^32 rows");
+                sorted.row_refs[*at].row = u32::try_from(picked.len()).expect("a batch has fewer than 2^32 rows");
                 picked.push(row);
             }
             kept.push(rows.pick(&picked));
@@ -254,9 +254,9 @@ impl SealJob {
 }
 
 /// Decodes a sealed block and adds its records to the digest `sealed`.
-pub(super) fn prove(shard: ShardId, bytes: Bytes, sealed: &mut Digest) -> Result<SealedBlock, ShardError> {
+pub(super) fn verify_block(shard: ShardId, bytes: Bytes, sealed: &mut Digest) -> Result<SealedBlock, ShardError> {
     let unreadable = |source| ShardError::Unreadable { shard, source };
-    let block = L1::open(bytes.clone()).map_err(unreadable)?;
+    let block = L1Block::open(bytes.clone()).map_err(unreadable)?;
     sealed.add(block.digest().map_err(unreadable)?, block.summary().rows);
     Ok(SealedBlock { bytes, summary: block.summary(), streams: block.streams().to_vec() })
 }
@@ -274,12 +274,12 @@ pub(super) fn check_span(
 }
 
 /// The head's records in segment order.
-struct Sorted {
+struct SortedRows {
     streams: Vec<Stream>,
-    places: Vec<WaitingRow>,
-    /// For each stream, the end of its rows in `places`.
+    row_refs: Vec<RowRef>,
+    /// For each stream, the end of its rows in `row_refs`.
     ends: Vec<usize>,
-    /// For each row, in batch order, its position in `places`.
+    /// For each row, in batch order, its position in `row_refs`.
     ranked: Vec<usize>,
     /// For each batch, the start of its rows in `ranked`.
     starts: Vec<usize>,
@@ -287,7 +287,7 @@ struct Sorted {
     costs: Vec<u64>,
 }
 
-impl Sorted {
+impl SortedRows {
     fn stream_at(&self, at: usize) -> usize {
         self.ends.partition_point(|end| *end <= at)
     }
@@ -296,15 +296,15 @@ impl Sorted {
     fn sets(&self, set_bytes: u64) -> Vec<std::ops::Range<usize>> {
         let mut sets = Vec::new();
         let (mut start, mut bytes) = (0, 0);
-        for (at, place) in self.places.iter().enumerate() {
-            bytes += self.costs[place.batch as usize];
+        for (at, row_ref) in self.row_refs.iter().enumerate() {
+            bytes += self.costs[row_ref.batch as usize];
             if bytes >= set_bytes {
                 sets.push(start..at + 1);
                 (start, bytes) = (at + 1, 0);
             }
         }
-        if start < self.places.len() {
-            sets.push(start..self.places.len());
+        if start < self.row_refs.len() {
+            sets.push(start..self.row_refs.len());
         }
         sets
     }
@@ -324,7 +324,7 @@ impl Digest {
     }
 }
 
-pub(super) fn join(a: Summary, b: Summary) -> Summary {
+pub(super) fn join_summaries(a: Summary, b: Summary) -> Summary {
     Summary {
         first_offset: a.first_offset.min(b.first_offset),
         last_offset: a.last_offset.max(b.last_offset),

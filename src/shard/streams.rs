@@ -14,18 +14,18 @@ use millpond_block::rows::Stream;
 use super::{ShardError, ShardOptions};
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Streams {
+pub(super) struct ActiveStreams {
     tenants: BTreeMap<Arc<str>, BTreeMap<Labels, u64>>,
 }
 
-impl Streams {
+impl ActiveStreams {
     /// Marks these streams of one tenant as active. Returns false and marks none if that would exceed a limit. Streams that were idle for
-    /// `stream_life` are evicted only when a limit is reached.
+    /// `stream_ttl` are evicted only when a limit is reached.
     pub(super) fn admit(&mut self, streams: &[Stream], time: u64, options: &ShardOptions) -> bool {
         let Some(tenant) = streams.first().map(|stream| &stream.tenant) else { return true };
         if !self.tenants.contains_key(tenant) && self.tenants.len() >= TENANTS_PER_SHARD_MAX {
             self.tenants.retain(|_, known| {
-                forget_idle(known, time, options);
+                evict_idle(known, time, options);
                 !known.is_empty()
             });
             if self.tenants.len() >= TENANTS_PER_SHARD_MAX {
@@ -39,7 +39,7 @@ impl Streams {
             known.len() + new <= options.streams_per_tenant
         };
         if !fits(known) {
-            forget_idle(known, time, options);
+            evict_idle(known, time, options);
             if !fits(known) {
                 return false;
             }
@@ -74,7 +74,7 @@ impl Streams {
     }
 
     /// Returns equal streams that share this table's label sets, so that a head with many batches stores each set once.
-    pub(super) fn known(&self, streams: &[Stream]) -> Vec<Stream> {
+    pub(super) fn share_labels(&self, streams: &[Stream]) -> Vec<Stream> {
         let known = |stream: &Stream| {
             let (tenant, of_tenant) = self.tenants.get_key_value(&stream.tenant)?;
             let (labels, _) = of_tenant.get_key_value(&stream.labels)?;
@@ -120,6 +120,6 @@ impl Streams {
     }
 }
 
-fn forget_idle(known: &mut BTreeMap<Labels, u64>, time: u64, options: &ShardOptions) {
-    known.retain(|_, seen| *seen >= time.saturating_sub(options.stream_life));
+fn evict_idle(known: &mut BTreeMap<Labels, u64>, time: u64, options: &ShardOptions) {
+    known.retain(|_, seen| *seen >= time.saturating_sub(options.stream_ttl));
 }

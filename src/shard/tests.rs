@@ -3,20 +3,20 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond_base::class::Class;
+use millpond_base::class::ErrorClass;
 use millpond_base::entry::SegmentMeta;
-use millpond_base::id::{Index, Key, Offset, ShardId, Term};
+use millpond_base::id::{Index, IdempotencyKey, Offset, ShardId, Term};
 use millpond_base::label::Labels;
 use millpond_base::record::{Record, StreamRecords};
-use millpond_block::l0::Encoder;
-use millpond_block::l1::L1;
+use millpond_block::l0::BatchEncoder;
+use millpond_block::l1::L1Block;
 use millpond_block::rows::Projection;
 use proptest::prelude::*;
 
 use super::command::{Command, SubBatch};
-use super::{Applied, Outcome, Proof, SealJob, SealedBlock, Shard, ShardError, ShardOptions, Taken, merge};
+use super::{ShardApplyResult, SubBatchOutcome, VerifiedDigest, SealJob, SealedBlock, Shard, ShardError, ShardOptions, HeadSize, compact};
 
-const OPTIONS: ShardOptions = ShardOptions { keys: 6, key_life: 1_000, streams_per_tenant: 3, stream_life: 500 };
+const OPTIONS: ShardOptions = ShardOptions { keys: 6, key_ttl: 1_000, streams_per_tenant: 3, stream_ttl: 500 };
 
 fn batch(stream: &str, times: &[i64]) -> Bytes {
     let records = times
@@ -27,46 +27,46 @@ fn batch(stream: &str, times: &[i64]) -> Bytes {
             metadata: vec![("trace".into(), format!("{time:x}").as_str().into())],
         })
         .collect();
-    Encoder::new().encode("acme", &[StreamRecords { labels: Labels::new([("app", stream)]), records }])
+    BatchEncoder::new().encode("acme", &[StreamRecords { labels: Labels::new([("app", stream)]), records }])
 }
 
 fn sub(key: u128, part: u32, batch: Bytes) -> SubBatch {
-    SubBatch { key: Key(key), body: 7, part, restored: false, streams_max: None, batch }
+    SubBatch { key: IdempotencyKey(key), body: 7, part, restored: false, streams_max: None, batch }
 }
 
 /// A shard with helpers that stamp and apply commands in sequence.
-struct Driven {
+struct TestShard {
     shard: Shard,
     index: u64,
     now: u64,
 }
 
-impl Driven {
+impl TestShard {
     fn new() -> Self {
         Self { shard: Shard::new(ShardId(3), OPTIONS), index: 0, now: 10_000 }
     }
 
-    fn apply(&mut self, payload: Bytes) -> Applied {
+    fn apply(&mut self, payload: Bytes) -> ShardApplyResult {
         self.index += 1;
         let payload = if payload.is_empty() { payload } else { Command::stamp(payload, self.now) };
         self.shard.apply(Index(self.index), Term(1), &payload).unwrap()
     }
 
-    fn store(&mut self, subs: &[SubBatch]) -> Vec<Outcome> {
+    fn store(&mut self, subs: &[SubBatch]) -> Vec<SubBatchOutcome> {
         let applied = self.apply(Command::encode_batch(subs));
-        let Applied::Batch(verdicts) = applied else { panic!("{applied:?}") };
+        let ShardApplyResult::Batch(verdicts) = applied else { panic!("{applied:?}") };
         verdicts.into_iter().map(|verdict| verdict.outcome).collect()
     }
 
     fn seal(&mut self) -> Arc<SealJob> {
         let applied = self.apply(Command::encode_seal(Index(0)));
-        let Applied::Seal(job) = applied else { panic!("{applied:?}") };
+        let ShardApplyResult::Seal(job) = applied else { panic!("{applied:?}") };
         job
     }
 }
 
-fn stored(first: u64, rows: u32) -> Outcome {
-    Outcome::Stored { first: Offset(first), rows }
+fn stored(first: u64, rows: u32) -> SubBatchOutcome {
+    SubBatchOutcome::Stored { first: Offset(first), rows }
 }
 
 fn blocks(job: &SealJob) -> Vec<SealedBlock> {
@@ -81,23 +81,23 @@ fn blocks(job: &SealJob) -> Vec<SealedBlock> {
 
 #[test]
 fn offsets_are_contiguous_over_batches() {
-    let mut driven = Driven::new();
-    let outcomes = driven.store(&[sub(1, 0, batch("a", &[5, 6])), sub(2, 0, batch("b", &[1]))]);
+    let mut fixture = TestShard::new();
+    let outcomes = fixture.store(&[sub(1, 0, batch("a", &[5, 6])), sub(2, 0, batch("b", &[1]))]);
     assert_eq!(outcomes, [stored(0, 2), stored(2, 1)]);
-    assert_eq!(driven.store(&[sub(3, 0, batch("a", &[2]))]), [stored(3, 1)]);
-    assert_eq!(driven.shard.next_offset(), Offset(4));
-    let bases: Vec<Offset> = driven.shard.view().iter().map(|batch| batch.base()).collect();
+    assert_eq!(fixture.store(&[sub(3, 0, batch("a", &[2]))]), [stored(3, 1)]);
+    assert_eq!(fixture.shard.next_offset(), Offset(4));
+    let bases: Vec<Offset> = fixture.shard.view().iter().map(|batch| batch.base()).collect();
     assert_eq!(bases, [Offset(0), Offset(2), Offset(3)]);
 }
 
 #[test]
 fn raw_bytes_of_a_payload_match_what_it_adds_to_the_head() {
-    let mut driven = Driven::new();
+    let mut fixture = TestShard::new();
     let subs = [sub(1, 0, batch("a", &[5, 6])), sub(2, 0, batch("b", &[1]))];
     let payload = Command::encode_batch(&subs);
-    driven.store(&subs);
-    assert_eq!(Command::raw_bytes(&payload), driven.shard.head().raw);
-    assert!(driven.shard.head().raw > 0);
+    fixture.store(&subs);
+    assert_eq!(Command::raw_bytes(&payload), fixture.shard.head().raw);
+    assert!(fixture.shard.head().raw > 0);
     for other in [Bytes::new(), payload.slice(..40), Command::encode_seal(Index(1))] {
         assert_eq!(Command::raw_bytes(&other), 0);
     }
@@ -105,50 +105,50 @@ fn raw_bytes_of_a_payload_match_what_it_adds_to_the_head() {
 
 #[test]
 fn a_duplicate_part_is_skipped_and_returns_its_original_offset() {
-    let mut driven = Driven::new();
-    driven.store(&[sub(1, 0, batch("a", &[5, 6])), sub(1, 1, batch("a", &[7]))]);
+    let mut fixture = TestShard::new();
+    fixture.store(&[sub(1, 0, batch("a", &[5, 6])), sub(1, 1, batch("a", &[7]))]);
     let again =
-        driven.store(&[sub(1, 0, batch("a", &[5, 6])), sub(1, 1, batch("a", &[7])), sub(1, 2, batch("a", &[8]))]);
-    assert_eq!(again, [Outcome::Known { first: Offset(0) }, Outcome::Known { first: Offset(2) }, stored(3, 1)]);
+        fixture.store(&[sub(1, 0, batch("a", &[5, 6])), sub(1, 1, batch("a", &[7])), sub(1, 2, batch("a", &[8]))]);
+    assert_eq!(again, [SubBatchOutcome::Known { first: Offset(0) }, SubBatchOutcome::Known { first: Offset(2) }, stored(3, 1)]);
 }
 
 #[test]
 fn reusing_a_key_with_a_different_body_is_a_conflict_in_any_part() {
-    let mut driven = Driven::new();
-    driven.store(&[sub(1, 0, batch("a", &[5]))]);
+    let mut fixture = TestShard::new();
+    fixture.store(&[sub(1, 0, batch("a", &[5]))]);
     for part in [0, 1] {
         let other = SubBatch { body: 8, ..sub(1, part, batch("a", &[6])) };
-        assert_eq!(driven.store(&[other]), [Outcome::Conflict]);
+        assert_eq!(fixture.store(&[other]), [SubBatchOutcome::Conflict]);
     }
 }
 
 #[test]
 fn a_part_without_its_predecessor_is_a_gap() {
-    let mut driven = Driven::new();
-    assert_eq!(driven.store(&[sub(1, 1, batch("a", &[5]))]), [Outcome::Gap]);
-    assert_eq!(driven.shard.next_offset(), Offset(0));
+    let mut fixture = TestShard::new();
+    assert_eq!(fixture.store(&[sub(1, 1, batch("a", &[5]))]), [SubBatchOutcome::Gap]);
+    assert_eq!(fixture.shard.next_offset(), Offset(0));
 }
 
 #[test]
 fn keys_are_evicted_oldest_first_and_expire_by_shard_time() {
-    let mut driven = Driven::new();
+    let mut fixture = TestShard::new();
     for key in 0..7 {
-        driven.store(&[sub(key, 0, batch("a", &[5]))]);
+        fixture.store(&[sub(key, 0, batch("a", &[5]))]);
     }
-    assert_eq!(driven.shard.keys(), 6);
-    assert_eq!(driven.store(&[sub(1, 0, batch("a", &[5]))]), [Outcome::Known { first: Offset(1) }]);
-    assert_eq!(driven.store(&[sub(0, 0, batch("a", &[5]))]), [stored(7, 1)]);
-    driven.now += 1_001;
-    assert_eq!(driven.store(&[sub(0, 0, batch("a", &[5]))]), [stored(8, 1)]);
-    assert_eq!(driven.shard.keys(), 1);
+    assert_eq!(fixture.shard.keys(), 6);
+    assert_eq!(fixture.store(&[sub(1, 0, batch("a", &[5]))]), [SubBatchOutcome::Known { first: Offset(1) }]);
+    assert_eq!(fixture.store(&[sub(0, 0, batch("a", &[5]))]), [stored(7, 1)]);
+    fixture.now += 1_001;
+    assert_eq!(fixture.store(&[sub(0, 0, batch("a", &[5]))]), [stored(8, 1)]);
+    assert_eq!(fixture.shard.keys(), 1);
 }
 
 #[test]
 fn batches_of_one_stream_share_its_labels() {
-    let mut driven = Driven::new();
-    driven.store(&[sub(1, 0, batch("a", &[5]))]);
-    driven.store(&[sub(2, 0, batch("a", &[5]))]);
-    let view = driven.shard.view();
+    let mut fixture = TestShard::new();
+    fixture.store(&[sub(1, 0, batch("a", &[5]))]);
+    fixture.store(&[sub(2, 0, batch("a", &[5]))]);
+    let view = fixture.shard.view();
     let names: Vec<*const str> =
         view.iter().map(|batch| batch.streams()[0].labels.get("app").map(std::ptr::from_ref).unwrap()).collect();
     assert!(std::ptr::eq(names[0], names[1]));
@@ -156,11 +156,11 @@ fn batches_of_one_stream_share_its_labels() {
 
 #[test]
 fn shard_time_never_decreases() {
-    let mut driven = Driven::new();
-    driven.store(&[sub(1, 0, batch("a", &[5]))]);
-    driven.now -= 5_000;
-    driven.store(&[sub(2, 0, batch("a", &[5]))]);
-    assert_eq!(driven.shard.shard_time(), 10_000);
+    let mut fixture = TestShard::new();
+    fixture.store(&[sub(1, 0, batch("a", &[5]))]);
+    fixture.now -= 5_000;
+    fixture.store(&[sub(2, 0, batch("a", &[5]))]);
+    assert_eq!(fixture.shard.shard_time(), 10_000);
 }
 
 /// Encodes a job and returns the segment's metadata and blocks.
@@ -170,7 +170,7 @@ fn segment(job: &SealJob) -> (SegmentMeta, Vec<SealedBlock>) {
         blocks.push(block);
         Ok::<(), ShardError>(())
     };
-    let Proof { digest, summary } = job.encode(write).unwrap().unwrap();
+    let VerifiedDigest { digest, summary } = job.encode(write).unwrap().unwrap();
     let meta = SegmentMeta {
         from: Offset(summary.first_offset),
         to: Offset(summary.last_offset),
@@ -184,11 +184,11 @@ fn segment(job: &SealJob) -> (SegmentMeta, Vec<SealedBlock>) {
     (meta, blocks)
 }
 
-fn merged(segments: &[(SegmentMeta, Vec<SealedBlock>)]) -> Result<(Proof, Vec<Bytes>), ShardError> {
+fn compacted(segments: &[(SegmentMeta, Vec<SealedBlock>)]) -> Result<(VerifiedDigest, Vec<Bytes>), ShardError> {
     let mut blocks = Vec::new();
     let numbered: Vec<_> = segments.iter().map(|(meta, blocks)| (*meta, blocks.len())).collect();
     let read = |segment: usize, block: usize| Ok(segments[segment].1[block].bytes.clone());
-    let proof = merge(ShardId(3), &numbered, read, |block: SealedBlock| {
+    let proof = compact(ShardId(3), &numbered, read, |block: SealedBlock| {
         blocks.push(block.bytes);
         Ok::<(), ShardError>(())
     })?;
@@ -197,13 +197,13 @@ fn merged(segments: &[(SegmentMeta, Vec<SealedBlock>)]) -> Result<(Proof, Vec<By
 
 #[test]
 fn a_compaction_with_a_missing_or_duplicate_record_fails_verification() {
-    let mut driven = Driven::new();
+    let mut fixture = TestShard::new();
     let mut segments = Vec::new();
     for key in 0..3 {
-        driven.store(&[sub(key, 0, batch("a", &[5, 6]))]);
-        segments.push(segment(&driven.seal()));
+        fixture.store(&[sub(key, 0, batch("a", &[5, 6]))]);
+        segments.push(segment(&fixture.seal()));
     }
-    let (proof, _) = merged(&segments).unwrap();
+    let (proof, _) = compacted(&segments).unwrap();
     assert_eq!(
         (proof.summary.rows, Some(proof.digest)),
         (6, SegmentMeta::joined(segments.iter().map(|s| &s.0)).map(|m| m.digest))
@@ -211,47 +211,47 @@ fn a_compaction_with_a_missing_or_duplicate_record_fails_verification() {
     for with in [Vec::new(), segments[0].1.clone()] {
         let mut other = segments.clone();
         other[1].1 = with;
-        assert!(matches!(merged(&other), Err(ShardError::Unproven { .. })));
+        assert!(matches!(compacted(&other), Err(ShardError::VerificationFailed { .. })));
     }
 }
 
 #[test]
 fn a_compaction_range_with_dropped_or_unsealed_records_is_skipped() {
-    let mut driven = Driven::new();
+    let mut fixture = TestShard::new();
     for key in 0..3 {
-        driven.store(&[sub(key, 0, batch("a", &[5]))]);
-        driven.seal();
+        fixture.store(&[sub(key, 0, batch("a", &[5]))]);
+        fixture.seal();
     }
-    let merge = |driven: &mut Driven, from, to| {
-        let applied = driven.apply(Command::encode_merging_seal(Index(0), Some((Offset(from), Offset(to)))));
-        let Applied::Seal(job) = applied else { panic!("{applied:?}") };
-        job.merge()
+    let merge = |fixture: &mut TestShard, from, to| {
+        let applied = fixture.apply(Command::encode_compacting_seal(Index(0), Some((Offset(from), Offset(to)))));
+        let ShardApplyResult::Seal(job) = applied else { panic!("{applied:?}") };
+        job.compaction()
     };
-    assert_eq!(merge(&mut driven, 0, 2), Some((Offset(0), Offset(2))));
-    assert_eq!(merge(&mut driven, 0, 3), None);
-    driven.apply(Command::encode_drop(Offset(1)));
-    assert_eq!(merge(&mut driven, 0, 2), None);
-    assert_eq!(merge(&mut driven, 1, 2), Some((Offset(1), Offset(2))));
+    assert_eq!(merge(&mut fixture, 0, 2), Some((Offset(0), Offset(2))));
+    assert_eq!(merge(&mut fixture, 0, 3), None);
+    fixture.apply(Command::encode_drop(Offset(1)));
+    assert_eq!(merge(&mut fixture, 0, 2), None);
+    assert_eq!(merge(&mut fixture, 1, 2), Some((Offset(1), Offset(2))));
 }
 
 #[test]
 fn a_tenant_at_its_stream_limit_is_refused_until_streams_are_idle() {
-    let mut driven = Driven::new();
+    let mut fixture = TestShard::new();
     for (key, stream) in (0..).zip(["a", "b", "c"]) {
-        driven.store(&[sub(key, 0, batch(stream, &[5]))]);
+        fixture.store(&[sub(key, 0, batch(stream, &[5]))]);
     }
-    assert_eq!(driven.store(&[sub(9, 0, batch("d", &[5]))]), [Outcome::TooManyStreams]);
-    driven.now += 501;
-    assert_eq!(driven.store(&[sub(9, 0, batch("d", &[5]))]), [stored(3, 1)]);
+    assert_eq!(fixture.store(&[sub(9, 0, batch("d", &[5]))]), [SubBatchOutcome::TooManyStreams]);
+    fixture.now += 501;
+    assert_eq!(fixture.store(&[sub(9, 0, batch("d", &[5]))]), [stored(3, 1)]);
 }
 
 #[test]
 fn a_malformed_entry_changes_only_the_applied_index() {
-    let mut driven = Driven::new();
-    assert!(matches!(driven.apply(Bytes::from_static(&[9; 40])), Applied::Malformed));
-    assert_eq!(driven.store(&[sub(1, 0, Bytes::from_static(b"no batch"))]), [Outcome::Malformed]);
-    assert!(matches!(driven.apply(Bytes::new()), Applied::Nothing));
-    assert_eq!((driven.shard.applied(), driven.shard.next_offset(), driven.shard.keys()), (Index(3), Offset(0), 0));
+    let mut fixture = TestShard::new();
+    assert!(matches!(fixture.apply(Bytes::from_static(&[9; 40])), ShardApplyResult::Malformed));
+    assert_eq!(fixture.store(&[sub(1, 0, Bytes::from_static(b"no batch"))]), [SubBatchOutcome::Malformed]);
+    assert!(matches!(fixture.apply(Bytes::new()), ShardApplyResult::Nothing));
+    assert_eq!((fixture.shard.applied(), fixture.shard.next_offset(), fixture.shard.keys()), (Index(3), Offset(0), 0));
 }
 
 /// Returns a command with any tag, an empty body and a valid checksum.
@@ -262,16 +262,16 @@ fn tagged(tag: u8) -> Bytes {
 
 #[test]
 fn an_unknown_command_tag_is_fatal_and_changes_nothing() {
-    let mut driven = Driven::new();
-    driven.store(&[sub(1, 0, batch("a", &[5]))]);
+    let mut fixture = TestShard::new();
+    fixture.store(&[sub(1, 0, batch("a", &[5]))]);
     for tag in [0, 7, 255] {
         let payload = Command::stamp(tagged(tag), 99_999);
-        let error = driven.shard.apply(Index(2), Term(2), &payload).unwrap_err();
-        assert_eq!((&error, error.class()), (&ShardError::UnknownCommand { tag }, Class::Fatal));
+        let error = fixture.shard.apply(Index(2), Term(2), &payload).unwrap_err();
+        assert_eq!((&error, error.class()), (&ShardError::UnknownCommand { tag }, ErrorClass::Fatal));
         let message = error.to_string();
         assert!(message.contains(&format!("tag {tag},")) && message.contains("upgrade this node"), "{message}");
         assert_eq!((Command::check_tag(&payload), Command::decode(&payload)), (Err(error.clone()), Err(error)));
-        let shard = &driven.shard;
+        let shard = &fixture.shard;
         assert_eq!((shard.applied(), shard.applied_term()), (Index(1), Term(1)));
         assert_eq!((shard.shard_time(), shard.keys()), (10_000, 1));
     }
@@ -281,69 +281,69 @@ fn an_unknown_command_tag_is_fatal_and_changes_nothing() {
 fn a_malformed_known_command_or_a_bad_checksum_is_refused_without_stopping() {
     let mut corrupt = tagged(7).to_vec();
     corrupt[4] ^= 1;
-    let mut driven = Driven::new();
+    let mut fixture = TestShard::new();
     for payload in (1..=6).map(tagged).chain([corrupt.into()]) {
         assert_eq!(Command::check_tag(&payload), Ok(()));
-        assert!(matches!(driven.apply(payload), Applied::Malformed));
+        assert!(matches!(fixture.apply(payload), ShardApplyResult::Malformed));
     }
-    assert_eq!(driven.shard.applied(), Index(7));
+    assert_eq!(fixture.shard.applied(), Index(7));
 }
 
 #[test]
 fn applying_an_entry_twice_is_an_error() {
-    let mut driven = Driven::new();
-    driven.apply(Bytes::new());
-    let error = driven.shard.apply(Index(1), Term(1), &Bytes::new()).unwrap_err();
+    let mut fixture = TestShard::new();
+    fixture.apply(Bytes::new());
+    let error = fixture.shard.apply(Index(1), Term(1), &Bytes::new()).unwrap_err();
     assert!(matches!(error, ShardError::OutOfOrder { .. }));
 }
 
 #[test]
 fn a_seal_cuts_at_its_entry_and_a_registered_segment_leaves_the_head() {
-    let mut driven = Driven::new();
-    driven.store(&[sub(1, 0, batch("b", &[5, 3])), sub(2, 0, batch("a", &[4]))]);
-    let before = driven.shard.view();
-    let job = driven.seal();
-    driven.store(&[sub(3, 0, batch("a", &[1]))]);
+    let mut fixture = TestShard::new();
+    fixture.store(&[sub(1, 0, batch("b", &[5, 3])), sub(2, 0, batch("a", &[4]))]);
+    let before = fixture.shard.view();
+    let job = fixture.seal();
+    fixture.store(&[sub(3, 0, batch("a", &[1]))]);
     assert_eq!(job.offsets(), Some((Offset(0), Offset(2))));
-    assert_eq!((before.len(), driven.shard.view().len()), (2, 3));
-    driven.shard.sealed(job.position().index);
-    let left: Vec<Offset> = driven.shard.view().iter().map(|batch| batch.base()).collect();
+    assert_eq!((before.len(), fixture.shard.view().len()), (2, 3));
+    fixture.shard.release_sealed(job.position().index);
+    let left: Vec<Offset> = fixture.shard.view().iter().map(|batch| batch.base()).collect();
     assert_eq!(left, [Offset(3)]);
-    assert_eq!(driven.shard.head(), driven.shard.unsealed());
-    assert_eq!(driven.shard.unsealed_since(), Some(10_000));
+    assert_eq!(fixture.shard.head(), fixture.shard.unsealed());
+    assert_eq!(fixture.shard.unsealed_since(), Some(10_000));
 
     let blocks = blocks(&job);
-    let rows = L1::open(blocks[0].bytes.clone()).unwrap().rows(Projection::ALL).unwrap();
+    let rows = L1Block::open(blocks[0].bytes.clone()).unwrap().rows(Projection::ALL).unwrap();
     let order: Vec<(i64, u64)> = (0..3).map(|row| (rows.timestamp(row), rows.offset(row))).collect();
     assert_eq!(order, [(4, 2), (3, 1), (5, 0)]);
 }
 
 #[test]
 fn restored_streams_are_not_refused_and_do_not_count_as_active() {
-    let mut driven = Driven::new();
+    let mut fixture = TestShard::new();
     for (key, stream) in (0..).zip(["a", "b", "c", "d", "e"]) {
         let restored = SubBatch { restored: true, ..sub(key, 0, batch(stream, &[5])) };
-        assert_eq!(driven.store(std::slice::from_ref(&restored)), [stored(u64::try_from(key).unwrap(), 1)]);
-        assert_eq!(driven.store(&[restored]), [Outcome::Known { first: Offset(u64::try_from(key).unwrap()) }]);
+        assert_eq!(fixture.store(std::slice::from_ref(&restored)), [stored(u64::try_from(key).unwrap(), 1)]);
+        assert_eq!(fixture.store(&[restored]), [SubBatchOutcome::Known { first: Offset(u64::try_from(key).unwrap()) }]);
     }
     for (key, stream) in (10..).zip(["x", "y", "z"]) {
-        assert!(matches!(driven.store(&[sub(key, 0, batch(stream, &[5]))])[..], [Outcome::Stored { .. }]));
+        assert!(matches!(fixture.store(&[sub(key, 0, batch(stream, &[5]))])[..], [SubBatchOutcome::Stored { .. }]));
     }
-    assert_eq!(driven.store(&[sub(20, 0, batch("a", &[5]))]), [Outcome::TooManyStreams]);
+    assert_eq!(fixture.store(&[sub(20, 0, batch("a", &[5]))]), [SubBatchOutcome::TooManyStreams]);
 }
 
 #[test]
 fn a_seal_command_carries_its_hold_index_and_compaction_range() {
     let payload = Command::stamp(Command::encode_seal(Index(12)), 5);
-    assert_eq!(Command::decode(&payload), Ok(Command::Seal { stamp: 5, hold: Index(12), merge: None }));
-    let merge = Some((Offset(3), Offset(9)));
-    let payload = Command::stamp(Command::encode_merging_seal(Index(12), merge), 5);
-    assert_eq!(Command::decode(&payload), Ok(Command::Seal { stamp: 5, hold: Index(12), merge }));
-    let backwards = Command::encode_merging_seal(Index(12), Some((Offset(9), Offset(3))));
+    assert_eq!(Command::decode(&payload), Ok(Command::Seal { stamp: 5, hold: Index(12), compaction: None }));
+    let compaction = Some((Offset(3), Offset(9)));
+    let payload = Command::stamp(Command::encode_compacting_seal(Index(12), compaction), 5);
+    assert_eq!(Command::decode(&payload), Ok(Command::Seal { stamp: 5, hold: Index(12), compaction }));
+    let backwards = Command::encode_compacting_seal(Index(12), Some((Offset(9), Offset(3))));
     assert!(Command::decode(&backwards).is_err());
     let mut shard = Shard::new(ShardId(3), OPTIONS);
     let applied = shard.apply(Index(20), Term(1), &payload).unwrap();
-    assert!(matches!(applied, Applied::Seal(job) if job.hold() == Index(12)));
+    assert!(matches!(applied, ShardApplyResult::Seal(job) if job.hold() == Index(12)));
 }
 
 #[test]
@@ -352,18 +352,18 @@ fn a_drop_removes_only_sealed_records_and_is_never_undone() {
     assert_eq!(Command::decode(&payload), Ok(Command::Drop { stamp: 5, below: Offset(12) }));
     let golden = "b1030000 c5217d27 0500000000000000 0c00000000000000".replace(' ', "");
     assert_eq!(payload.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), golden);
-    let mut driven = Driven::new();
-    driven.store(&[sub(1, 0, batch("a", &[5, 6, 7]))]);
-    let drop_below = |driven: &mut Driven, below| {
-        assert!(matches!(driven.apply(Command::encode_drop(Offset(below))), Applied::Dropped));
-        driven.shard.first_offset()
+    let mut fixture = TestShard::new();
+    fixture.store(&[sub(1, 0, batch("a", &[5, 6, 7]))]);
+    let drop_below = |fixture: &mut TestShard, below| {
+        assert!(matches!(fixture.apply(Command::encode_drop(Offset(below))), ShardApplyResult::Dropped));
+        fixture.shard.first_offset()
     };
-    assert_eq!(drop_below(&mut driven, 3), Offset(0), "the records are not sealed yet");
-    let first = driven.seal();
-    assert_eq!(drop_below(&mut driven, 3), Offset(3), "the segment does not have to be registered");
-    assert_eq!(drop_below(&mut driven, 1), Offset(3));
-    driven.store(&[sub(2, 0, batch("a", &[8]))]);
-    assert_eq!(drop_below(&mut driven, 4), Offset(3));
+    assert_eq!(drop_below(&mut fixture, 3), Offset(0), "the records are not sealed yet");
+    let first = fixture.seal();
+    assert_eq!(drop_below(&mut fixture, 3), Offset(3), "the segment does not have to be registered");
+    assert_eq!(drop_below(&mut fixture, 1), Offset(3));
+    fixture.store(&[sub(2, 0, batch("a", &[8]))]);
+    assert_eq!(drop_below(&mut fixture, 4), Offset(3));
     let meta = |from, to| SegmentMeta {
         from: Offset(from),
         to: Offset(to),
@@ -376,48 +376,48 @@ fn a_drop_removes_only_sealed_records_and_is_never_undone() {
     };
     let segments = vec![meta(0, 2), meta(3, 3)];
     assert_eq!(first.snapshot(segments[..1].to_vec()).segments, segments[..1], "dropped after the cut");
-    let snapshot = driven.seal().snapshot(segments.clone());
+    let snapshot = fixture.seal().snapshot(segments.clone());
     assert_eq!((snapshot.first_offset, &snapshot.segments[..]), (Offset(3), &segments[1..]));
     assert_eq!(Shard::restore(&snapshot, OPTIONS).unwrap().first_offset(), Offset(3));
 }
 
 #[test]
 fn an_empty_seal_has_a_snapshot_but_no_blocks() {
-    let mut driven = Driven::new();
-    let job = driven.seal();
+    let mut fixture = TestShard::new();
+    let job = fixture.seal();
     assert_eq!((job.offsets(), blocks(&job).len()), (None, 0));
     assert_eq!(job.snapshot(Vec::new()).position.index, Index(1));
 }
 
 #[test]
 fn a_restored_shard_keeps_its_keys_streams_and_next_offset() {
-    let mut driven = Driven::new();
+    let mut fixture = TestShard::new();
     for key in 0..8 {
-        driven.store(&[sub(key, 0, batch(["a", "b", "c"][key as usize % 3], &[5]))]);
+        fixture.store(&[sub(key, 0, batch(["a", "b", "c"][key as usize % 3], &[5]))]);
     }
-    let snapshot = driven.seal().snapshot(Vec::new());
-    driven.shard = Shard::restore(&snapshot, OPTIONS).unwrap();
-    assert_eq!(driven.store(&[sub(7, 0, batch("a", &[5]))]), [Outcome::Known { first: Offset(7) }]);
-    assert_eq!(driven.store(&[sub(9, 0, batch("d", &[5]))]), [Outcome::TooManyStreams]);
-    assert_eq!(driven.store(&[sub(9, 0, batch("c", &[5]))]), [stored(8, 1)]);
+    let snapshot = fixture.seal().snapshot(Vec::new());
+    fixture.shard = Shard::restore(&snapshot, OPTIONS).unwrap();
+    assert_eq!(fixture.store(&[sub(7, 0, batch("a", &[5]))]), [SubBatchOutcome::Known { first: Offset(7) }]);
+    assert_eq!(fixture.store(&[sub(9, 0, batch("d", &[5]))]), [SubBatchOutcome::TooManyStreams]);
+    assert_eq!(fixture.store(&[sub(9, 0, batch("c", &[5]))]), [stored(8, 1)]);
 }
 
 #[test]
 fn sealing_in_several_passes_gives_the_same_records_in_the_same_order() {
-    let mut driven = Driven::new();
+    let mut fixture = TestShard::new();
     for key in 0_i64..30 {
         let times = [key * 7 % 11, key, -3];
-        driven.store(&[sub(
+        fixture.store(&[sub(
             key.unsigned_abs().into(),
             0,
             batch(["c", "a", "b"][key.unsigned_abs() as usize % 3], &times),
         )]);
     }
-    let job = driven.seal();
+    let job = fixture.seal();
     let seal = |set_bytes| {
         let mut records = Vec::new();
         let write = |block: SealedBlock| {
-            let rows = L1::open(block.bytes).unwrap().rows(Projection::ALL).unwrap();
+            let rows = L1Block::open(block.bytes).unwrap().rows(Projection::ALL).unwrap();
             let record =
                 |row| (rows.stream(row).clone(), rows.timestamp(row), rows.offset(row), rows.line(row).to_owned());
             records.extend((0..rows.len()).map(record));
@@ -436,7 +436,7 @@ fn sealing_in_several_passes_gives_the_same_records_in_the_same_order() {
 #[test]
 fn a_snapshot_with_impossible_offsets_is_an_error() {
     for (first, next) in [(5, 4), (0, u64::MAX)] {
-        let mut snapshot = Driven::new().seal().snapshot(Vec::new());
+        let mut snapshot = TestShard::new().seal().snapshot(Vec::new());
         (snapshot.first_offset, snapshot.next_offset) = (Offset(first), Offset(next));
         assert_eq!(Shard::restore(&snapshot, OPTIONS).unwrap_err(), ShardError::Snapshot { part: "offsets" });
     }
@@ -444,12 +444,12 @@ fn a_snapshot_with_impossible_offsets_is_an_error() {
 
 #[test]
 fn fetched_blocks_with_other_offsets_are_an_error() {
-    let mut driven = Driven::new();
-    driven.store(&[sub(1, 0, batch("a", &[5, 6]))]);
-    let (meta, blocks) = segment(&driven.seal());
+    let mut fixture = TestShard::new();
+    fixture.store(&[sub(1, 0, batch("a", &[5, 6]))]);
+    let (meta, blocks) = segment(&fixture.seal());
     let verify = |from, to| {
         let blocks = blocks.iter().map(|block| block.bytes.clone()).collect();
-        super::prove_fetched(ShardId(3), (Offset(from), Offset(to)), meta.digest, blocks)
+        super::verify_fetched(ShardId(3), (Offset(from), Offset(to)), meta.digest, blocks)
     };
     assert!(verify(0, 1).is_ok());
     assert!(matches!(verify(1, 2), Err(ShardError::Unreadable { .. })));
@@ -457,9 +457,9 @@ fn fetched_blocks_with_other_offsets_are_an_error() {
 
 #[test]
 fn a_failed_write_aborts_the_seal() {
-    let mut driven = Driven::new();
-    driven.store(&[sub(1, 0, batch("a", &[1]))]);
-    let failed = driven.seal().encode(|_| Err(ShardError::Malformed { part: "full disk" }));
+    let mut fixture = TestShard::new();
+    fixture.store(&[sub(1, 0, batch("a", &[1]))]);
+    let failed = fixture.seal().encode(|_| Err(ShardError::Malformed { part: "full disk" }));
     assert_eq!(failed, Err(ShardError::Malformed { part: "full disk" }));
 }
 
@@ -467,12 +467,12 @@ fn a_failed_write_aborts_the_seal() {
 fn a_stream_limit_round_trips_even_if_it_is_zero() {
     let sub = |streams_max| SubBatch { streams_max, ..sub(1, 0, Bytes::from_static(b"batch")) };
     let subs = vec![sub(Some(0)), sub(None), sub(Some(7))];
-    let decoded = Command::decode(&Command::encode_batch_in_part(&subs)).unwrap();
-    assert_eq!(decoded, Command::Batch { stamp: 0, subs, in_part: true });
+    let decoded = Command::decode(&Command::encode_partial_batch(&subs)).unwrap();
+    assert_eq!(decoded, Command::Batch { stamp: 0, subs, allow_partial: true });
 }
 
 fn wide_options() -> ShardOptions {
-    ShardOptions { keys: 10_000, key_life: 20, ..ShardOptions::default() }
+    ShardOptions { keys: 10_000, key_ttl: 20, ..ShardOptions::default() }
 }
 
 proptest! {
@@ -489,14 +489,14 @@ proptest! {
         let subs: Vec<SubBatch> = subs
             .into_iter()
             .map(|(key, body, part, restored, batch)| {
-                SubBatch { key: Key(key), body, part, restored, streams_max: None, batch: batch.into() }
+                SubBatch { key: IdempotencyKey(key), body, part, restored, streams_max: None, batch: batch.into() }
             })
             .collect();
         let drops = stamp % 3 == 0;
         let below = Offset(stamp.rotate_left(7));
         let payload = if drops { Command::encode_drop(below) } else { Command::encode_batch(&subs) };
         let payload = Command::stamp(payload, stamp);
-        let command = if drops { Command::Drop { stamp, below } } else { Command::Batch { stamp, subs, in_part: false } };
+        let command = if drops { Command::Drop { stamp, below } } else { Command::Batch { stamp, subs, allow_partial: false } };
         prop_assert_eq!(Command::decode(&payload).unwrap(), command);
         let mut damaged = payload.to_vec();
         let bit = bit.index(damaged.len() * 8);
@@ -510,8 +510,8 @@ proptest! {
     fn compaction_writes_the_same_blocks_as_one_seal_of_all_records(
         batches in prop::collection::vec((0_usize..4, prop::collection::vec(-9_i64..9, 1..6), 0_u8..3), 1..24),
     ) {
-        let mut whole = Driven { shard: Shard::new(ShardId(3), wide_options()), index: 0, now: 0 };
-        let mut parts = Driven { shard: Shard::new(ShardId(3), wide_options()), index: 0, now: 0 };
+        let mut whole = TestShard { shard: Shard::new(ShardId(3), wide_options()), index: 0, now: 0 };
+        let mut parts = TestShard { shard: Shard::new(ShardId(3), wide_options()), index: 0, now: 0 };
         let mut segments = Vec::new();
         for (key, (stream, times, seal)) in (0..).zip(&batches) {
             let sub = [sub(key, 0, batch(["a", "b", "c", "d"][*stream], times))];
@@ -522,7 +522,7 @@ proptest! {
             }
         }
         let (meta, blocks) = segment(&whole.seal());
-        let (proof, found) = merged(&segments).unwrap();
+        let (proof, found) = compacted(&segments).unwrap();
         prop_assert_eq!(proof.digest, meta.digest);
         prop_assert_eq!(found, blocks.into_iter().map(|block| block.bytes).collect::<Vec<_>>());
         prop_assert_eq!(SegmentMeta::joined(segments.iter().map(|(meta, _)| meta)), Some(meta));
@@ -538,7 +538,7 @@ proptest! {
     fn replicas_that_apply_the_same_entries_have_the_same_state(
         steps in prop::collection::vec((0_u128..40, 0_u32..3, 0_usize..4, prop::collection::vec(any::<i64>(), 1..5), 0_u64..6, 0_u8..9), 1..60),
     ) {
-        let mut all = Driven { shard: Shard::new(ShardId(3), wide_options()), index: 0, now: 0 };
+        let mut all = TestShard { shard: Shard::new(ShardId(3), wide_options()), index: 0, now: 0 };
         let mut restored = Shard::new(ShardId(3), wide_options());
         for (key, part, stream, times, wait, seal) in steps {
             all.now += wait;
@@ -550,11 +550,11 @@ proptest! {
             let payload = Command::stamp(payload, all.now);
             let other = restored.apply(Index(all.index + 1), Term(1), &payload).unwrap();
             match (all.apply(payload), other) {
-                (Applied::Batch(a), Applied::Batch(b)) => prop_assert_eq!(a, b),
-                (Applied::Dropped, Applied::Dropped) => {
+                (ShardApplyResult::Batch(a), ShardApplyResult::Batch(b)) => prop_assert_eq!(a, b),
+                (ShardApplyResult::Dropped, ShardApplyResult::Dropped) => {
                     prop_assert_eq!(all.shard.first_offset(), restored.first_offset());
                 }
-                (Applied::Seal(a), Applied::Seal(b)) => {
+                (ShardApplyResult::Seal(a), ShardApplyResult::Seal(b)) => {
                     let snapshot = a.snapshot(Vec::new());
                     prop_assert_eq!(&snapshot, &b.snapshot(Vec::new()));
                     let proof = a.encode(|_| Ok::<(), ShardError>(())).unwrap();
@@ -570,7 +570,7 @@ proptest! {
 }
 
 /// Returns the offset, timestamp and line of every record in the head, in order.
-fn held(shard: &Shard) -> Vec<(u64, i64, String)> {
+fn head_records(shard: &Shard) -> Vec<(u64, i64, String)> {
     let rows = shard.view().iter().map(|batch| batch.rows(Projection::ALL).unwrap()).collect::<Vec<_>>();
     let record =
         |rows: &millpond_block::rows::Rows, row| (rows.offset(row), rows.timestamp(row), rows.line(row).to_owned());
@@ -580,90 +580,90 @@ fn held(shard: &Shard) -> Vec<(u64, i64, String)> {
 #[test]
 fn small_batches_are_joined_and_hold_the_same_records_in_the_same_order() {
     let options = ShardOptions { keys: 99_999, ..ShardOptions::default() };
-    let mut driven = Driven { shard: Shard::new(ShardId(3), options), index: 0, now: 10_000 };
+    let mut fixture = TestShard { shard: Shard::new(ShardId(3), options), index: 0, now: 10_000 };
     let (mut sent, mut before) = (Vec::new(), None);
     for key in 0..9_000_u32 {
         let (time, stream) = (i64::from(key * 7_919 % 10_007), format!("s{}", key % 3));
-        driven.store(&[sub(key.into(), 0, batch(&stream, &[time]))]);
+        fixture.store(&[sub(key.into(), 0, batch(&stream, &[time]))]);
         sent.push((u64::from(key), time, format!("line at {time} of {stream}")));
         if key == 50 {
-            before = Some(driven.shard.view());
+            before = Some(fixture.shard.view());
         }
     }
     assert_eq!(before.map(|view| view.len()), Some(51), "an existing view is unchanged");
-    assert_eq!(held(&driven.shard), sent);
-    let (taken, batches) = (driven.shard.head(), driven.shard.view().len());
+    assert_eq!(head_records(&fixture.shard), sent);
+    let (taken, batches) = (fixture.shard.head(), fixture.shard.view().len());
     assert!(batches < 200 && taken.memory < 9_000 * 60, "{batches} batches take {taken:?}");
-    assert!(driven.shard.joined() > Index(8_900));
-    let job = driven.seal();
+    assert!(fixture.shard.evictable_through() > Index(8_900));
+    let job = fixture.seal();
     let proof = job.encode(|_| Ok::<_, ShardError>(())).unwrap().unwrap();
-    assert_eq!((proof.summary.rows, driven.shard.unsealed()), (9_000, Taken::default()));
-    driven.shard.sealed(job.position().index);
-    assert_eq!(driven.shard.head(), Taken::default());
+    assert_eq!((proof.summary.rows, fixture.shard.unsealed()), (9_000, HeadSize::default()));
+    fixture.shard.release_sealed(job.position().index);
+    assert_eq!(fixture.shard.head(), HeadSize::default());
 }
 
 #[test]
 fn well_compressed_batches_of_many_records_are_not_joined() {
     let options = ShardOptions { keys: 99_999, ..ShardOptions::default() };
-    let mut driven = Driven { shard: Shard::new(ShardId(3), options), index: 0, now: 10_000 };
+    let mut fixture = TestShard { shard: Shard::new(ShardId(3), options), index: 0, now: 10_000 };
     let alike = batch("a", &[7; 800]);
     assert!(alike.len() < 2_000, "{} bytes", alike.len());
     for key in 0..300 {
-        driven.store(&[sub(key, 0, alike.clone())]);
+        fixture.store(&[sub(key, 0, alike.clone())]);
     }
-    assert_eq!((driven.shard.view().len(), held(&driven.shard).len()), (300, 240_000));
+    assert_eq!((fixture.shard.view().len(), head_records(&fixture.shard).len()), (300, 240_000));
 }
 
 #[test]
 fn batches_are_not_joined_across_a_seal() {
     let options = ShardOptions { keys: 99_999, ..ShardOptions::default() };
-    let mut driven = Driven { shard: Shard::new(ShardId(3), options), index: 0, now: 10_000 };
+    let mut fixture = TestShard { shard: Shard::new(ShardId(3), options), index: 0, now: 10_000 };
     let mut jobs = Vec::new();
     for key in 0..200 {
-        driven.store(&[sub(key, 0, batch("a", &[5]))]);
+        fixture.store(&[sub(key, 0, batch("a", &[5]))]);
         if key % 50 == 49 {
-            jobs.push(driven.seal());
+            jobs.push(fixture.seal());
         }
     }
     let offsets: Vec<_> = jobs.iter().map(|job| job.offsets().unwrap()).collect();
     assert_eq!(offsets, [(0, 49), (50, 99), (100, 149), (150, 199)].map(|(from, to)| (Offset(from), Offset(to))));
-    driven.shard.sealed(jobs[0].position().index);
-    assert_eq!(held(&driven.shard).len(), 150);
+    fixture.shard.release_sealed(jobs[0].position().index);
+    assert_eq!(head_records(&fixture.shard).len(), 150);
 }
 
 #[test]
 fn a_partial_batch_is_stored_without_the_streams_over_the_limit() {
-    let mut driven = Driven::new();
-    driven.store(&[sub(1, 0, batch("a", &[1])), sub(2, 0, batch("b", &[1]))]);
+    let mut fixture = TestShard::new();
+    fixture.store(&[sub(1, 0, batch("a", &[1])), sub(2, 0, batch("b", &[1]))]);
     let record = |line: &str| Record { timestamp: 5, line: line.into(), metadata: Vec::new() };
     let stream = |name: &str| StreamRecords { labels: Labels::new([("app", name)]), records: vec![record(name); 2] };
-    let mixed = Encoder::new().encode("acme", &["x", "a", "y", "b", "z"].map(stream));
+    let mixed = BatchEncoder::new().encode("acme", &["x", "a", "y", "b", "z"].map(stream));
     let part = [sub(9, 0, mixed)];
-    assert_eq!(driven.store(&part), [Outcome::TooManyStreams], "a plain batch is refused entirely");
+    assert_eq!(fixture.store(&part), [SubBatchOutcome::TooManyStreams], "a plain batch is refused entirely");
     let mut store_in_part = || {
-        let Applied::Batch(verdicts) = driven.apply(Command::encode_batch_in_part(&part)) else {
+        let ShardApplyResult::Batch(verdicts) = fixture.apply(Command::encode_partial_batch(&part)) else {
             panic!("expected a batch result")
         };
         verdicts[0].outcome
     };
-    let Outcome::StoredInPart { first, rows, refused } = store_in_part() else { panic!("expected a partial store") };
+    let SubBatchOutcome::StoredInPart { first, rows, refused } = store_in_part() else { panic!("expected a partial store") };
     assert_eq!((first, rows, refused.streams, refused.rows), (Offset(2), 6, 2, 4));
     assert_eq!(refused.named[..3], [Some(2), Some(4), None], "only the first new stream is admitted");
-    assert_eq!(store_in_part(), Outcome::KnownInPart { first: Offset(2) });
-    assert_eq!(driven.store(&part), [Outcome::KnownInPart { first: Offset(2) }]);
-    let lines: Vec<String> = held(&driven.shard).into_iter().skip(2).map(|(.., line)| line).collect();
+    assert_eq!(store_in_part(), SubBatchOutcome::KnownInPart { first: Offset(2) });
+    assert_eq!(fixture.store(&part), [SubBatchOutcome::KnownInPart { first: Offset(2) }]);
+    let lines: Vec<String> = head_records(&fixture.shard).into_iter().skip(2).map(|(.., line)| line).collect();
     assert_eq!(lines, ["x", "x", "a", "a", "b", "b"]);
 }
 
 #[test]
 fn an_eviction_command_keeps_only_the_newest_keys() {
-    let mut driven = Driven::new();
+    let mut fixture = TestShard::new();
     let sent: Vec<SubBatch> = (0..5).map(|key| sub(key, 0, batch("a", &[1]))).collect();
-    driven.store(&sent);
-    assert!(matches!(driven.apply(Command::encode_forget(2)), Applied::Nothing));
-    assert_eq!(driven.shard.keys(), 2);
-    let outcomes = driven.store(&[sent[4].clone(), sent[0].clone()]);
-    assert_eq!(outcomes, [Outcome::Known { first: Offset(4) }, stored(5, 1)]);
+    fixture.store(&sent);
+    assert!(matches!(fixture.apply(Command::encode_evict_keys(2)), ShardApplyResult::Nothing));
+    assert_eq!(fixture.shard.keys(), 2);
+    let outcomes = fixture.store(&[sent[4].clone(), sent[0].clone()]);
+    assert_eq!(outcomes, [SubBatchOutcome::Known { first: Offset(4) }, stored(5, 1)]);
 }
 
 #[test]
@@ -671,7 +671,7 @@ fn only_commands_unknown_to_older_builds_need_a_newer_wal_version() {
     let parts = [sub(1, 0, batch("a", &[1]))];
     let old =
         [Command::encode_batch(&parts), Command::encode_seal(Index(0)), Command::encode_drop(Offset(1)), Bytes::new()];
-    let new = [Command::encode_batch_in_part(&parts), Command::encode_forget(1)];
-    assert!(old.iter().all(|payload| Command::log_version(payload) == 0));
-    assert!(new.iter().all(|payload| Command::log_version(payload) == 3));
+    let new = [Command::encode_partial_batch(&parts), Command::encode_evict_keys(1)];
+    assert!(old.iter().all(|payload| Command::wal_version(payload) == 0));
+    assert!(new.iter().all(|payload| Command::wal_version(payload) == 3));
 }

@@ -4,7 +4,7 @@
 //! Every implementation follows this contract, and `storage` relies on it:
 //! - Paths are relative to the data directory and consist of ASCII letters, digits, `-`, `.` and `/`.
 //! - Any part of a `write_at` may be lost, kept or torn until `sync` of that file returns `Ok`.
-//! - Creating, removing or renaming a file may be lost until `sync_folder` of its directory returns `Ok`.
+//! - Creating, removing or renaming a file may be lost until `sync_dir` of its directory returns `Ok`.
 //! - A file that is being transferred may be leased. `remove` then fails with `ResourceBusy` and changes nothing.
 //! - After `sync` fails, the file's unsynced content is permanently unknown. The caller must not retry.
 //! - All calls block. Only the WAL thread and worker threads make them.
@@ -35,17 +35,17 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// Opens or creates a file.
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
     /// Returns the sorted names in a directory, or an empty list if it does not exist.
-    fn list(&self, folder: &str) -> io::Result<Vec<String>>;
+    fn list(&self, dir: &str) -> io::Result<Vec<String>>;
     /// Creates a directory and its parents unless they exist. Durable on return.
-    fn make_folder(&self, folder: &str) -> io::Result<()>;
+    fn create_dir(&self, dir: &str) -> io::Result<()>;
     /// Removes a file. Fails with `NotFound` if it does not exist and `ResourceBusy` if it is leased.
     fn remove(&self, path: &str) -> io::Result<()>;
     /// Renames a file, replacing the destination if it exists.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Renames a directory, or does nothing if it does not exist. Durable on return.
-    fn move_folder(&self, from: &str, to: &str) -> io::Result<()>;
+    fn rename_dir(&self, from: &str, to: &str) -> io::Result<()>;
     /// Makes the creations, removals and renames in a directory durable.
-    fn sync_folder(&self, folder: &str) -> io::Result<()>;
+    fn sync_dir(&self, dir: &str) -> io::Result<()>;
     /// Returns the number of bytes that can still be written.
     fn free_bytes(&self) -> io::Result<u64>;
     /// Returns the free bytes plus the bytes in use by any program.
@@ -59,7 +59,7 @@ pub(super) fn is_sync_due(offset: u64, len: usize) -> bool {
 }
 
 /// Removes a file if it exists.
-pub(super) fn remove_if_there(disk: &dyn Disk, path: &str) -> io::Result<()> {
+pub(super) fn remove_if_exists(disk: &dyn Disk, path: &str) -> io::Result<()> {
     match disk.remove(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         outcome => outcome,
@@ -68,7 +68,7 @@ pub(super) fn remove_if_there(disk: &dyn Disk, path: &str) -> io::Result<()> {
 
 /// Removes a file if it exists and is not leased.
 pub(super) fn remove_unless_leased(disk: &dyn Disk, path: &str) -> io::Result<()> {
-    match remove_if_there(disk, path) {
+    match remove_if_exists(disk, path) {
         Err(error) if error.kind() == io::ErrorKind::ResourceBusy => Ok(()),
         outcome => outcome,
     }

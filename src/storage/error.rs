@@ -2,7 +2,7 @@
 
 use std::io;
 
-use millpond_base::class::Class;
+use millpond_base::class::ErrorClass;
 use millpond_base::id::{Index, ReplicaId, ShardId};
 use thiserror::Error;
 
@@ -46,12 +46,12 @@ pub enum StorageError {
     },
     /// A required WAL file is missing.
     #[error(
-        "the WAL file of generation {generation} is missing from {folder}: a file was removed or replaced. Nothing was changed. Put \
+        "the WAL file of generation {generation} is missing from {dir}: a file was removed or replaced. Nothing was changed. Put \
          the file back, or give the node an empty data directory so that it copies its replicas from its peers"
     )]
     Missing {
         /// The path, relative to the data directory.
-        folder: &'static str,
+        dir: &'static str,
         generation: u64,
     },
     /// A replica's Raft log has a gap that a torn tail cannot explain.
@@ -73,7 +73,7 @@ pub enum StorageError {
     TooLarge { bytes: u64, bytes_max: u64 },
     /// The requested entries are not in the WAL.
     #[error("the Raft log of {shard}, replica {replica}, does not contain entry {index}")]
-    NotHeld {
+    EntryUnavailable {
         shard: ShardId,
         replica: ReplicaId,
         /// The first requested entry that is missing.
@@ -93,16 +93,16 @@ pub enum StorageError {
 }
 
 impl StorageError {
-    pub fn class(&self) -> Class {
+    pub fn class(&self) -> ErrorClass {
         match self {
             Self::Io { .. }
             | Self::Damaged { .. }
             | Self::Version { .. }
             | Self::Missing { .. }
             | Self::Hole { .. }
-            | Self::Poisoned => Class::Fatal,
-            Self::Full { .. } => Class::Retry,
-            Self::TooLarge { .. } | Self::NotHeld { .. } | Self::Options { .. } => Class::Refuse,
+            | Self::Poisoned => ErrorClass::Fatal,
+            Self::Full { .. } => ErrorClass::Retry,
+            Self::TooLarge { .. } | Self::EntryUnavailable { .. } | Self::Options { .. } => ErrorClass::Refuse,
         }
     }
 }

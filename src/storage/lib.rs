@@ -1,8 +1,8 @@
 //! Storage: the disk abstraction and the files that Millpond keeps on it. This module does not interpret Raft entries, decide when to seal,
 //! or know which replica leads.
 
-pub mod aside;
-pub mod copy;
+pub mod quarantine;
+pub mod snapshot_transfer;
 pub mod disk;
 pub mod error;
 pub mod lossy;

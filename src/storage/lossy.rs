@@ -23,15 +23,15 @@ const SECTOR_BYTES: usize = 512;
 
 /// A seeded pseudorandom number generator (splitmix64).
 #[derive(Clone, Debug)]
-pub struct Draws(u64);
+pub struct SeededRng(u64);
 
-impl Draws {
+impl SeededRng {
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
     /// Returns the next 64 random bits.
-    pub fn draw(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -41,18 +41,18 @@ impl Draws {
 
     /// Returns a random number below `bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
-        self.draw() % bound.max(1)
+        self.next_u64() % bound.max(1)
     }
 }
 
 /// An unsynced change to a file's content.
 #[derive(Clone, Debug)]
-enum Change {
+enum FileChange {
     Write { offset: usize, bytes: Vec<u8> },
     Length(usize),
 }
 
-impl Change {
+impl FileChange {
     fn apply(&self, content: &mut Vec<u8>) {
         match self {
             Self::Write { offset, bytes } => {
@@ -67,15 +67,15 @@ impl Change {
     }
 
     /// Applies the part of this change that survives a crash.
-    fn survive(&self, content: &mut Vec<u8>, draws: &mut Draws) {
+    fn survive(&self, content: &mut Vec<u8>, rng: &mut SeededRng) {
         let Self::Write { offset, bytes } = self else {
-            if draws.below(2) == 0 {
+            if rng.below(2) == 0 {
                 self.apply(content);
             }
             return;
         };
-        let fate = draws.below(4);
-        let kept = draws.below(bytes.len() as u64 / SECTOR_BYTES as u64 + 1);
+        let fate = rng.below(4);
+        let kept = rng.below(bytes.len() as u64 / SECTOR_BYTES as u64 + 1);
         let mut at = 0;
         while at < bytes.len() {
             let end = (at + SECTOR_BYTES - (offset + at) % SECTOR_BYTES).min(bytes.len());
@@ -84,7 +84,7 @@ impl Change {
                 0 => false,
                 1 => true,
                 2 => sector < kept,
-                _ => draws.below(2) == 0,
+                _ => rng.below(2) == 0,
             };
             if keep {
                 Self::Write { offset: offset + at, bytes: bytes[at..end].to_vec() }.apply(content);
@@ -95,20 +95,20 @@ impl Change {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Content {
+struct FileContent {
     durable: Vec<u8>,
     current: Vec<u8>,
-    changes: Vec<Change>,
+    changes: Vec<FileChange>,
 }
 
 #[derive(Clone, Debug)]
-enum Naming {
+enum DirChange {
     Create { path: String, id: u64 },
     Remove { path: String, id: u64 },
     Rename { from: String, to: String, id: u64 },
 }
 
-impl Naming {
+impl DirChange {
     fn apply(&self, names: &mut BTreeMap<String, u64>) {
         match self {
             Self::Create { path, id } => drop(names.insert(path.clone(), *id)),
@@ -133,40 +133,40 @@ impl Naming {
         }
     }
 
-    fn folder(&self) -> &str {
-        folder_of(self.path())
+    fn dir(&self) -> &str {
+        dir_of(self.path())
     }
 }
 
-fn folder_of(path: &str) -> &str {
-    path.rsplit_once('/').map_or("", |(folder, _)| folder)
+fn dir_of(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(dir, _)| dir)
 }
 
 #[derive(Debug)]
-struct State {
-    draws: Draws,
+struct DiskState {
+    rng: SeededRng,
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
-    namings: Vec<Naming>,
-    contents: BTreeMap<u64, Content>,
+    dir_changes: Vec<DirChange>,
+    contents: BTreeMap<u64, FileContent>,
     next_id: u64,
     /// Incremented by each crash, which invalidates all open files.
-    life: u64,
+    incarnation: u64,
     capacity: u64,
     operations: u64,
     power_off_at: Option<u64>,
     sync_fails_at: Option<u64>,
 }
 
-impl State {
+impl DiskState {
     /// Counts a mutating operation. Fails if the power is off.
-    fn operate(&mut self) -> io::Result<()> {
-        self.powered()?;
+    fn count_operation(&mut self) -> io::Result<()> {
+        self.check_power()?;
         self.operations += 1;
-        self.powered()
+        self.check_power()
     }
 
-    fn powered(&self) -> io::Result<()> {
+    fn check_power(&self) -> io::Result<()> {
         match self.power_off_at {
             Some(at) if self.operations >= at => Err(io::Error::other("the power is off")),
             Some(_) | None => Ok(()),
@@ -181,13 +181,13 @@ impl State {
         self.names.get(path).copied().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    fn change(&mut self, id: u64, change: Change) -> io::Result<()> {
+    fn change(&mut self, id: u64, change: FileChange) -> io::Result<()> {
         let used = self.used();
         let capacity = self.capacity;
         let content = self.contents.get_mut(&id).expect("an open file's content is kept");
         let length = match &change {
-            Change::Write { offset, bytes } => (offset + bytes.len()).max(content.current.len()),
-            Change::Length(length) => *length,
+            FileChange::Write { offset, bytes } => (offset + bytes.len()).max(content.current.len()),
+            FileChange::Length(length) => *length,
         };
         let grown = length.saturating_sub(content.current.len()) as u64;
         if grown > 0 && used + grown > capacity {
@@ -198,29 +198,29 @@ impl State {
         Ok(())
     }
 
-    fn name(&mut self, naming: Naming) {
-        naming.apply(&mut self.names);
-        self.namings.push(naming);
+    fn change_dir(&mut self, dir_change: DirChange) {
+        dir_change.apply(&mut self.names);
+        self.dir_changes.push(dir_change);
     }
 }
 
 /// An in-memory disk. Clones share the same disk.
 #[derive(Clone, Debug)]
 pub struct LossyDisk {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<DiskState>>,
 }
 
 impl LossyDisk {
     /// Creates an empty disk with unlimited capacity. The same seed and the same calls produce the same losses.
     pub fn new(seed: u64) -> Self {
-        let state = State {
-            draws: Draws::new(seed),
+        let state = DiskState {
+            rng: SeededRng::new(seed),
             names: BTreeMap::new(),
             durable_names: BTreeMap::new(),
-            namings: Vec::new(),
+            dir_changes: Vec::new(),
             contents: BTreeMap::new(),
             next_id: 1,
-            life: 0,
+            incarnation: 0,
             capacity: u64::MAX,
             operations: 0,
             power_off_at: None,
@@ -229,29 +229,29 @@ impl LossyDisk {
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, DiskState> {
         self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
     /// Simulates a host crash and reboot: unsynced changes may be lost or torn, open files become invalid and pending faults are cleared.
     pub fn crash(&self) {
         let mut state = self.state();
-        let State { draws, contents, namings, durable_names, .. } = &mut *state;
+        let DiskState { rng, contents, dir_changes, durable_names, .. } = &mut *state;
         for content in contents.values_mut() {
             for change in content.changes.drain(..) {
-                change.survive(&mut content.durable, draws);
+                change.survive(&mut content.durable, rng);
             }
             content.current.clone_from(&content.durable);
         }
-        for naming in namings.drain(..) {
-            if draws.below(2) == 0 {
-                naming.apply(durable_names);
+        for dir_change in dir_changes.drain(..) {
+            if rng.below(2) == 0 {
+                dir_change.apply(durable_names);
             }
         }
         state.names = state.durable_names.clone();
-        let State { contents, names, .. } = &mut *state;
+        let DiskState { contents, names, .. } = &mut *state;
         contents.retain(|id, _| names.values().any(|named| named == id));
-        state.life += 1;
+        state.incarnation += 1;
         state.power_off_at = None;
         state.sync_fails_at = None;
     }
@@ -259,14 +259,14 @@ impl LossyDisk {
     /// Simulates a process crash: open files become invalid, but unsynced changes stay pending.
     pub fn kill(&self) {
         let mut state = self.state();
-        state.life += 1;
+        state.incarnation += 1;
         state.power_off_at = None;
         state.sync_fails_at = None;
     }
 
     /// Returns a separate disk with the files whose paths contain `part`, as a crash at this point would leave them.
     #[must_use]
-    pub fn image(&self, seed: u64, part: &str) -> Self {
+    pub fn crash_image(&self, seed: u64, part: &str) -> Self {
         let image = Self::new(seed);
         {
             let (mut new, state) = (image.state(), self.state());
@@ -275,7 +275,7 @@ impl LossyDisk {
             };
             new.names = named(&state.names);
             new.durable_names = named(&state.durable_names);
-            new.namings = state.namings.iter().filter(|naming| naming.path().contains(part)).cloned().collect();
+            new.dir_changes = state.dir_changes.iter().filter(|dir_change| dir_change.path().contains(part)).cloned().collect();
             let kept: BTreeSet<u64> = new.names.values().chain(new.durable_names.values()).copied().collect();
             let contents = state.contents.iter().filter(|(id, _)| kept.contains(id));
             new.contents = contents.map(|(id, content)| (*id, content.clone())).collect();
@@ -290,7 +290,7 @@ impl LossyDisk {
         let mut state = self.state();
         state.names.retain(|path, _| !path.contains(part));
         state.durable_names.retain(|path, _| !path.contains(part));
-        state.namings.retain(|naming| !naming.path().contains(part));
+        state.dir_changes.retain(|dir_change| !dir_change.path().contains(part));
     }
 
     /// Cuts the power after `operations` more mutating operations. Every later operation fails until [`LossyDisk::crash`].
@@ -301,13 +301,13 @@ impl LossyDisk {
 
     /// Returns whether a scheduled power loss has happened and no crash has followed yet.
     pub fn is_powered_off(&self) -> bool {
-        self.state().powered().is_err()
+        self.state().check_power().is_err()
     }
 
     /// Cancels pending faults and removes the capacity limit. Data that is already lost stays lost.
     pub fn heal(&self) {
         let mut state = self.state();
-        if state.powered().is_ok() {
+        if state.check_power().is_ok() {
             state.power_off_at = None;
         }
         state.sync_fails_at = None;
@@ -321,16 +321,16 @@ impl LossyDisk {
 
     /// Returns a separate, fault-free disk with the current content of the files below a directory.
     #[must_use]
-    pub fn copied(&self, folder: &str) -> Self {
+    pub fn copy_dir(&self, dir: &str) -> Self {
         let (copy, state) = (Self::new(0), self.state());
-        let below = |path: &&String| path.strip_prefix(folder).is_some_and(|rest| rest.starts_with('/'));
+        let below = |path: &&String| path.strip_prefix(dir).is_some_and(|rest| rest.starts_with('/'));
         for path in state.names.keys().filter(below) {
             let current = state.contents[&state.names[path]].current.clone();
             let mut state = copy.state();
             let id = state.next_id;
             state.next_id += 1;
             state.names.insert(path.clone(), id);
-            state.contents.insert(id, Content { durable: current.clone(), current, changes: Vec::new() });
+            state.contents.insert(id, FileContent { durable: current.clone(), current, changes: Vec::new() });
         }
         copy
     }
@@ -387,59 +387,59 @@ impl Disk for LossyDisk {
         let mut state = self.state();
         let id = match mode {
             OpenMode::Read | OpenMode::ReadWrite => {
-                state.powered()?;
+                state.check_power()?;
                 state.id(path)?
             }
             OpenMode::CreateNew => {
-                state.operate()?;
+                state.count_operation()?;
                 if state.names.contains_key(path) {
                     return Err(io::ErrorKind::AlreadyExists.into());
                 }
                 let id = state.next_id;
                 state.next_id += 1;
-                state.contents.insert(id, Content::default());
-                state.name(Naming::Create { path: path.to_owned(), id });
+                state.contents.insert(id, FileContent::default());
+                state.change_dir(DirChange::Create { path: path.to_owned(), id });
                 id
             }
         };
-        let (life, writable) = (state.life, mode != OpenMode::Read);
-        Ok(Arc::new(LossyFile { state: Arc::clone(&self.state), id, life, writable }))
+        let (incarnation, writable) = (state.incarnation, mode != OpenMode::Read);
+        Ok(Arc::new(LossyFile { state: Arc::clone(&self.state), id, incarnation, writable }))
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<String>> {
+    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
         let state = self.state();
-        state.powered()?;
-        let within = |path: &String| Some(path.strip_prefix(folder)?.strip_prefix('/')?.to_owned());
+        state.check_power()?;
+        let within = |path: &String| Some(path.strip_prefix(dir)?.strip_prefix('/')?.to_owned());
         Ok(state.names.keys().filter_map(within).filter(|name| !name.contains('/')).collect())
     }
 
-    fn make_folder(&self, _: &str) -> io::Result<()> {
-        self.state().powered()
+    fn create_dir(&self, _: &str) -> io::Result<()> {
+        self.state().check_power()
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
         let mut state = self.state();
-        state.operate()?;
+        state.count_operation()?;
         let id = state.id(path)?;
-        state.name(Naming::Remove { path: path.to_owned(), id });
+        state.change_dir(DirChange::Remove { path: path.to_owned(), id });
         Ok(())
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.state();
-        state.operate()?;
+        state.count_operation()?;
         let id = state.id(from)?;
-        state.name(Naming::Rename { from: from.to_owned(), to: to.to_owned(), id });
+        state.change_dir(DirChange::Rename { from: from.to_owned(), to: to.to_owned(), id });
         Ok(())
     }
 
-    fn move_folder(&self, from: &str, to: &str) -> io::Result<()> {
+    fn rename_dir(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.state();
-        state.operate()?;
+        state.count_operation()?;
         let within = |path: &str| path.strip_prefix(from).is_some_and(|rest| rest.starts_with('/'));
-        let State { names, durable_names, namings, .. } = &mut *state;
+        let DiskState { names, durable_names, dir_changes, .. } = &mut *state;
         // Unsynced entries are treated as synced, because nothing reads a directory after it was moved.
-        namings.retain(|naming| !within(naming.path()));
+        dir_changes.retain(|dir_change| !within(dir_change.path()));
         durable_names.retain(|path, _| !within(path));
         let moved: Vec<String> = names.keys().filter(|path| within(path)).cloned().collect();
         for path in moved {
@@ -451,14 +451,14 @@ impl Disk for LossyDisk {
         Ok(())
     }
 
-    fn sync_folder(&self, folder: &str) -> io::Result<()> {
+    fn sync_dir(&self, dir: &str) -> io::Result<()> {
         let mut state = self.state();
-        state.operate()?;
-        let State { namings, durable_names, .. } = &mut *state;
-        namings.retain(|naming| {
-            let synced = naming.folder() == folder;
+        state.count_operation()?;
+        let DiskState { dir_changes, durable_names, .. } = &mut *state;
+        dir_changes.retain(|dir_change| {
+            let synced = dir_change.dir() == dir;
             if synced {
-                naming.apply(durable_names);
+                dir_change.apply(durable_names);
             }
             !synced
         });
@@ -467,38 +467,38 @@ impl Disk for LossyDisk {
 
     fn free_bytes(&self) -> io::Result<u64> {
         let state = self.state();
-        state.powered()?;
+        state.check_power()?;
         Ok(state.capacity.saturating_sub(state.used()))
     }
 
     fn total_bytes(&self) -> io::Result<u64> {
         let state = self.state();
-        state.powered()?;
+        state.check_power()?;
         Ok(state.capacity)
     }
 }
 
 #[derive(Debug)]
 struct LossyFile {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<DiskState>>,
     id: u64,
-    life: u64,
+    incarnation: u64,
     writable: bool,
 }
 
 impl LossyFile {
     /// Locks the disk state. Fails if this file was opened before a crash.
-    fn state(&self) -> io::Result<MutexGuard<'_, State>> {
+    fn state(&self) -> io::Result<MutexGuard<'_, DiskState>> {
         let state = self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        if state.life == self.life { Ok(state) } else { Err(io::Error::other("opened before a crash")) }
+        if state.incarnation == self.incarnation { Ok(state) } else { Err(io::Error::other("opened before a crash")) }
     }
 
-    fn change(&self, change: Change) -> io::Result<()> {
+    fn change(&self, change: FileChange) -> io::Result<()> {
         if !self.writable {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         let mut state = self.state()?;
-        state.operate()?;
+        state.count_operation()?;
         state.change(self.id, change)
     }
 }
@@ -506,13 +506,13 @@ impl LossyFile {
 impl DiskFile for LossyFile {
     fn len(&self) -> io::Result<u64> {
         let state = self.state()?;
-        state.powered()?;
+        state.check_power()?;
         Ok(state.contents.get(&self.id).map_or(0, |content| content.current.len() as u64))
     }
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
         let state = self.state()?;
-        state.powered()?;
+        state.check_power()?;
         let current = state.contents.get(&self.id).map_or(&[][..], |content| &content.current);
         let start = usize::try_from(offset).map_err(io::Error::other)?;
         let bytes = current.get(start..).and_then(|rest| rest.get(..into.len()));
@@ -522,31 +522,31 @@ impl DiskFile for LossyFile {
 
     fn write_at(&self, offset: u64, parts: &[&[u8]]) -> io::Result<()> {
         let offset = usize::try_from(offset).map_err(io::Error::other)?;
-        self.change(Change::Write { offset, bytes: parts.concat() })
+        self.change(FileChange::Write { offset, bytes: parts.concat() })
     }
 
     fn sync(&self) -> io::Result<()> {
         let mut state = self.state()?;
-        state.operate()?;
+        state.count_operation()?;
         let fails = state.sync_fails_at.is_some_and(|at| state.operations > at);
         if fails {
             state.sync_fails_at = None;
         }
-        let State { contents, draws, .. } = &mut *state;
-        let Some(Content { durable, changes, .. }) = contents.get_mut(&self.id) else { return Ok(()) };
+        let DiskState { contents, rng, .. } = &mut *state;
+        let Some(FileContent { durable, changes, .. }) = contents.get_mut(&self.id) else { return Ok(()) };
         for change in changes.drain(..) {
-            if fails { change.survive(durable, draws) } else { change.apply(durable) }
+            if fails { change.survive(durable, rng) } else { change.apply(durable) }
         }
         if fails { Err(io::Error::other("the sync failed")) } else { Ok(()) }
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.change(Change::Length(usize::try_from(len).map_err(io::Error::other)?))
+        self.change(FileChange::Length(usize::try_from(len).map_err(io::Error::other)?))
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
         let longer = usize::try_from(len.max(self.len()?)).map_err(io::Error::other)?;
-        self.change(Change::Length(longer))
+        self.change(FileChange::Length(longer))
     }
 
     fn reserve(&self, _: u64) -> io::Result<()> {
@@ -576,7 +576,7 @@ mod tests {
     fn synced_data_survives_every_crash() {
         let (disk, file) = disk_with(&[7; 5_000]);
         file.sync().unwrap();
-        disk.sync_folder("a").unwrap();
+        disk.sync_dir("a").unwrap();
         for _ in 0..10 {
             disk.crash();
             assert_eq!(read(&disk), [7; 5_000]);
@@ -592,7 +592,7 @@ mod tests {
             let file = disk.open("a/b", OpenMode::CreateNew).unwrap();
             file.allocate(2_048).unwrap();
             file.sync().unwrap();
-            disk.sync_folder("a").unwrap();
+            disk.sync_dir("a").unwrap();
             file.write_at(0, &[&[1; 2_048]]).unwrap();
             disk.crash();
             let content = read(&disk);
@@ -619,7 +619,7 @@ mod tests {
         let gone = (0..50).filter(|seed| {
             let disk = LossyDisk::new(*seed);
             let file = disk.open("a/b", OpenMode::CreateNew).unwrap();
-            disk.sync_folder("a").unwrap();
+            disk.sync_dir("a").unwrap();
             file.write_at(0, &[&[1; 100]]).unwrap();
             disk.fail_sync_after(0);
             file.sync().unwrap_err();

@@ -49,14 +49,14 @@ const PAGE: u64 = 4_096;
 #[derive(Debug)]
 pub(super) struct Overlay {
     file: Arc<dyn DiskFile>,
-    state: Lock<State>,
+    state: Lock<OverlayState>,
 }
 
 #[derive(Debug)]
-struct State {
+struct OverlayState {
     len: u64,
     /// The length of the file's prefix that `set_len` has never truncated.
-    below: u64,
+    file_len: u64,
     /// Changed pages, by page number.
     pages: BTreeMap<u64, Box<[u8]>>,
 }
@@ -64,16 +64,16 @@ struct State {
 impl Overlay {
     pub(super) fn new(file: Arc<dyn DiskFile>) -> io::Result<Self> {
         let len = file.len()?;
-        Ok(Self { file, state: Lock::new(State { len, below: len, pages: BTreeMap::new() }) })
+        Ok(Self { file, state: Lock::new(OverlayState { len, file_len: len, pages: BTreeMap::new() }) })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, OverlayState> {
         self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
     /// Reads from the underlying file, with zeros beyond its visible length.
-    fn read_below(&self, state: &State, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let there = usize::try_from(state.below.saturating_sub(offset)).unwrap_or(usize::MAX).min(out.len());
+    fn read_file(&self, state: &OverlayState, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        let there = usize::try_from(state.file_len.saturating_sub(offset)).unwrap_or(usize::MAX).min(out.len());
         let (from_file, zeros) = out.split_at_mut(there);
         zeros.fill(0);
         if there == 0 { Ok(()) } else { self.file.read_at(offset, from_file) }
@@ -103,7 +103,7 @@ impl StorageBackend for Overlay {
         if offset.checked_add(out.len() as u64).is_none_or(|end| end > state.len) {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        self.read_below(&state, offset, out)?;
+        self.read_file(&state, offset, out)?;
         for (page, within, whole) in pages(offset, out.len()) {
             if let Some(changed) = state.pages.get(&page) {
                 out[whole].copy_from_slice(&changed[within]);
@@ -115,7 +115,7 @@ impl StorageBackend for Overlay {
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut state = self.state();
         if len < state.len {
-            state.below = state.below.min(len);
+            state.file_len = state.file_len.min(len);
             state.pages.split_off(&len.div_ceil(PAGE));
             let cut = usize::try_from(len % PAGE).expect("less than the page size");
             if let Some(last) = state.pages.get_mut(&(len / PAGE)) {
@@ -141,7 +141,7 @@ impl StorageBackend for Overlay {
                 None => {
                     let mut bytes =
                         vec![0; usize::try_from(PAGE).expect("the page size fits in usize")].into_boxed_slice();
-                    self.read_below(&state, page * PAGE, &mut bytes)?;
+                    self.read_file(&state, page * PAGE, &mut bytes)?;
                     bytes
                 }
             };

@@ -1,12 +1,12 @@
 //! A node's local metadata, `meta.redb`: its identity and the list of replicas that have started on it.
 //!
-//! The single table, `blobs`, maps names to bytes that only the caller interprets. It contains `identity` and `roster`, both empty on an
+//! The single table, `blobs`, maps names to bytes that only the caller interprets. It contains `identity` and `local_replicas`, both empty on an
 //! uninitialized node. Each value is prefixed with the little-endian u64 xxh3-64 of the table name, key and value, which is verified on
 //! every read. Both keys exist from the first commit, so a missing key means corruption. redb reports a corrupt key as not found, and a
 //! node that treated this as uninitialized would forget its identity or its replicas and could vote twice.
 //!
-//! Two keys are optional, and older builds ignore them. `ages` holds the generations that detect a stale copy of the data directory.
-//! `aside` holds the reason to quarantine the directory at the next start. If a corrupt `ages` key reads as absent, the node is treated as
+//! Two keys are optional, and older builds ignore them. `generations` holds the generations that detect a stale copy of the data directory.
+//! `quarantine_reason` holds the reason to quarantine the directory at the next start. If a corrupt `generations` key reads as absent, the node is treated as
 //! a stale copy, which costs a transfer but violates no guarantee.
 //!
 //! The file is created under a temporary name and then renamed. Every commit is durable and uses redb's quick repair. redb keeps the last
@@ -20,15 +20,15 @@ use redb::{Database, ReadableDatabase, TableDefinition};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::disk::{Disk, DiskFile, OpenMode};
-use super::snapshot::{SnapshotError, create_file, database_on, failed, refused, verified};
+use super::snapshot::{SnapshotError, create_file, database_on, failed, redb_error, verified};
 
 const FILE: &str = "meta.redb";
-const FOLDER: &str = "";
+const DIR: &str = "";
 const BLOBS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("blobs");
 const IDENTITY: &str = "identity";
-const ROSTER: &str = "roster";
-const AGES: &str = "ages";
-const ASIDE: &str = "aside";
+const LOCAL_REPLICAS: &str = "roster";
+const GENERATIONS: &str = "ages";
+const QUARANTINE: &str = "aside";
 
 /// The number of times that each value is committed, because redb keeps two commits.
 const COMMITS: usize = 2;
@@ -64,9 +64,9 @@ impl Registry {
         let file = match disk.open(FILE, OpenMode::ReadWrite) {
             Ok(file) => file,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                create_file(&**disk, FOLDER, FILE, |database| {
+                create_file(&**disk, DIR, FILE, |database| {
                     let transaction = database.begin_write()?;
-                    for key in [IDENTITY, ROSTER] {
+                    for key in [IDENTITY, LOCAL_REPLICAS] {
                         transaction.open_table(BLOBS)?.insert(key, stored(key, &[]).as_slice())?;
                     }
                     Ok(transaction.commit()?)
@@ -75,13 +75,13 @@ impl Registry {
             }
             Err(error) => return Err(failed("open", FILE)(error)),
         };
-        let database = Some(database_of(file)?);
+        let database = Some(open_database(file)?);
         Ok(Self { disk: Arc::clone(disk), database })
     }
 
     /// Returns the stored identity, or `None` on an uninitialized node.
     pub fn identity(&mut self) -> Result<Option<Bytes>, SnapshotError> {
-        self.value(IDENTITY)
+        self.read_required(IDENTITY)
     }
 
     /// Durably stores the identity.
@@ -90,53 +90,53 @@ impl Registry {
     }
 
     /// Returns the stored list of local replicas, or `None` if no replica has started.
-    pub fn roster(&mut self) -> Result<Option<Bytes>, SnapshotError> {
-        self.value(ROSTER)
+    pub fn local_replicas(&mut self) -> Result<Option<Bytes>, SnapshotError> {
+        self.read_required(LOCAL_REPLICAS)
     }
 
     /// Durably stores the list of local replicas.
-    pub fn set_roster(&mut self, roster: &[u8]) -> Result<(), SnapshotError> {
-        self.set(ROSTER, roster)
+    pub fn set_local_replicas(&mut self, local_replicas: &[u8]) -> Result<(), SnapshotError> {
+        self.set(LOCAL_REPLICAS, local_replicas)
     }
 
     /// Returns the stored data directory generations, or `None` if no build that tracks them has run.
-    pub fn ages(&mut self) -> Result<Option<Bytes>, SnapshotError> {
-        self.read(AGES)
+    pub fn generations(&mut self) -> Result<Option<Bytes>, SnapshotError> {
+        self.read(GENERATIONS)
     }
 
     /// Durably stores the data directory generations.
-    pub fn set_ages(&mut self, ages: &[u8]) -> Result<(), SnapshotError> {
-        self.set(AGES, ages)
+    pub fn set_generations(&mut self, generations: &[u8]) -> Result<(), SnapshotError> {
+        self.set(GENERATIONS, generations)
     }
 
     /// Returns the reason to quarantine the data directory, or `None` if it is not marked for quarantine.
-    pub fn aside(&mut self) -> Result<Option<Bytes>, SnapshotError> {
-        self.read(ASIDE)
+    pub fn quarantine_reason(&mut self) -> Result<Option<Bytes>, SnapshotError> {
+        self.read(QUARANTINE)
     }
 
     /// Durably marks the data directory for quarantine.
-    pub fn set_aside(&mut self, why: &str) -> Result<(), SnapshotError> {
-        self.set(ASIDE, why.as_bytes())
+    pub fn mark_for_quarantine(&mut self, why: &str) -> Result<(), SnapshotError> {
+        self.set(QUARANTINE, why.as_bytes())
     }
 
-    fn value(&mut self, key: &'static str) -> Result<Option<Bytes>, SnapshotError> {
+    fn read_required(&mut self, key: &'static str) -> Result<Option<Bytes>, SnapshotError> {
         let value = self.read(key)?.ok_or(damaged(key))?;
         Ok(Some(value).filter(|value| !value.is_empty()))
     }
 
     fn read(&mut self, key: &'static str) -> Result<Option<Bytes>, SnapshotError> {
-        let stored = self.on("read", |database| {
+        let stored = self.with_database("read", |database| {
             let table = database.begin_read()?.open_table(BLOBS)?;
             Ok(table.get(key)?.map(|stored| stored.value().to_vec()))
         })?;
-        let checked = |stored: Vec<u8>| verified(&stored, |value| sum(key, value)).ok_or(damaged(key));
+        let checked = |stored: Vec<u8>| verified(&stored, |value| checksum(key, value)).ok_or(damaged(key));
         stored.map(checked).transpose()
     }
 
     fn set(&mut self, key: &'static str, value: &[u8]) -> Result<(), SnapshotError> {
         assert!(!value.is_empty(), "an empty value would read as unset");
         for _ in 0..COMMITS {
-            self.on("write", |database| {
+            self.with_database("write", |database| {
                 let mut transaction = database.begin_write()?;
                 transaction.set_quick_repair(true);
                 transaction.open_table(BLOBS)?.insert(key, stored(key, value).as_slice())?;
@@ -147,7 +147,7 @@ impl Registry {
     }
 
     /// Runs `act` on the database. After any I/O error, even a full disk, redb rejects all operations, so this reopens it and retries once.
-    fn on<T>(
+    fn with_database<T>(
         &mut self,
         what: &'static str,
         act: impl Fn(&Database) -> Result<T, redb::Error>,
@@ -155,12 +155,12 @@ impl Registry {
         let held = &mut self.database;
         for last in [false, true] {
             if held.is_none() {
-                *held = Some(database_of(self.disk.open(FILE, OpenMode::ReadWrite).map_err(failed("open", FILE))?)?);
+                *held = Some(open_database(self.disk.open(FILE, OpenMode::ReadWrite).map_err(failed("open", FILE))?)?);
             }
             let database = held.as_ref().expect("the database was just opened");
             match catch_unwind(AssertUnwindSafe(|| act(database))) {
                 Ok(Err(redb::Error::PreviousIo)) if !last => close(held),
-                Ok(result) => return result.map_err(refused(what, FILE)),
+                Ok(result) => return result.map_err(redb_error(what, FILE)),
                 Err(_) => return Err(damaged("redb cannot read it")),
             }
         }
@@ -169,7 +169,7 @@ impl Registry {
 }
 
 /// Opens the database in an existing file. Rejects an empty file, which redb would initialize, making the node forget its identity.
-fn database_of(file: Arc<dyn DiskFile>) -> Result<Database, SnapshotError> {
+fn open_database(file: Arc<dyn DiskFile>) -> Result<Database, SnapshotError> {
     if file.is_empty().map_err(failed("get the size of", FILE))? {
         return Err(damaged("it is empty"));
     }
@@ -183,10 +183,10 @@ fn damaged(part: &str) -> SnapshotError {
 
 /// Prefixes a value with its checksum.
 fn stored(key: &str, value: &[u8]) -> Vec<u8> {
-    [&sum(key, value).to_le_bytes(), value].concat()
+    [&checksum(key, value).to_le_bytes(), value].concat()
 }
 
-fn sum(key: &str, value: &[u8]) -> u64 {
+fn checksum(key: &str, value: &[u8]) -> u64 {
     let mut hash = Xxh3::new();
     for part in [b"blobs", key.as_bytes(), value] {
         hash.update(part);
@@ -221,13 +221,13 @@ mod tests {
     fn optional_keys_may_be_absent() {
         let disk = LossyDisk::new(5);
         let mut registry = open(&disk).unwrap();
-        assert_eq!((registry.ages().unwrap(), registry.aside().unwrap()), (None, None));
-        registry.set_ages(b"old").unwrap();
-        registry.set_aside("a copy").unwrap();
+        assert_eq!((registry.generations().unwrap(), registry.quarantine_reason().unwrap()), (None, None));
+        registry.set_generations(b"old").unwrap();
+        registry.mark_for_quarantine("a copy").unwrap();
         drop(registry);
         let mut registry = open(&disk).unwrap();
-        assert_eq!(registry.ages().unwrap().as_deref(), Some(&b"old"[..]));
-        assert_eq!(registry.aside().unwrap().as_deref(), Some(&b"a copy"[..]));
+        assert_eq!(registry.generations().unwrap().as_deref(), Some(&b"old"[..]));
+        assert_eq!(registry.quarantine_reason().unwrap().as_deref(), Some(&b"a copy"[..]));
     }
 
     #[test]
@@ -237,11 +237,11 @@ mod tests {
         registry.set_identity(b"me").unwrap();
         disk.set_capacity(0);
         let large = vec![7; 1 << 20];
-        let refused = registry.set_roster(&large).unwrap_err();
-        assert_eq!(refused.class(), millpond_base::class::Class::Retry, "{refused}");
+        let refused = registry.set_local_replicas(&large).unwrap_err();
+        assert_eq!(refused.class(), millpond_base::class::ErrorClass::Retry, "{refused}");
         disk.set_capacity(u64::MAX);
-        registry.set_roster(&large).unwrap();
-        assert_eq!(registry.roster().unwrap().as_deref(), Some(&large[..]));
+        registry.set_local_replicas(&large).unwrap();
+        assert_eq!(registry.local_replicas().unwrap().as_deref(), Some(&large[..]));
         assert_eq!(registry.identity().unwrap().as_deref(), Some(&b"me"[..]));
     }
 
@@ -263,7 +263,7 @@ mod tests {
     fn written(closed: bool) -> Vec<u8> {
         let disk = LossyDisk::new(3);
         let mut registry = open(&disk).unwrap();
-        registry.set_roster(b"ours").unwrap();
+        registry.set_local_replicas(b"ours").unwrap();
         registry.set_identity(b"me").unwrap();
         if !closed {
             disk.kill();
@@ -280,7 +280,7 @@ mod tests {
         disk.set_capacity(FILE_BYTES_MAX);
         disk.open(FILE, OpenMode::CreateNew).unwrap().write_at(0, &[bytes]).unwrap();
         match open(&disk) {
-            Ok(mut registry) => [registry.identity(), registry.roster()],
+            Ok(mut registry) => [registry.identity(), registry.local_replicas()],
             Err(_) => [Err(damaged("all of it")), Err(damaged("all of it"))],
         }
     }
@@ -300,8 +300,8 @@ mod tests {
     }
 
     /// Returns the offsets of the bytes that select the last commit and that name the table and the keys.
-    fn telling(bytes: &[u8]) -> impl Iterator<Item = usize> {
-        let names = [&b"blobs"[..], IDENTITY.as_bytes(), ROSTER.as_bytes()];
+    fn critical_offsets(bytes: &[u8]) -> impl Iterator<Item = usize> {
+        let names = [&b"blobs"[..], IDENTITY.as_bytes(), LOCAL_REPLICAS.as_bytes()];
         let named = move |at: usize| {
             names.into_iter().find(|name| bytes[at..].starts_with(name)).map(|name| at..at + name.len())
         };
@@ -312,8 +312,8 @@ mod tests {
     fn no_bit_flip_in_the_header_or_key_names_loses_the_identity_silently() {
         for closed in [true, false] {
             let mut bytes = written(closed);
-            let telling: Vec<usize> = telling(&bytes).collect();
-            let bits: Vec<(usize, u8)> = telling.iter().flat_map(|at| (0..8).map(|bit| (*at, bit))).collect();
+            let critical_offsets: Vec<usize> = critical_offsets(&bytes).collect();
+            let bits: Vec<(usize, u8)> = critical_offsets.iter().flat_map(|at| (0..8).map(|bit| (*at, bit))).collect();
             let reported = bits.iter().filter(|(at, bit)| flipped(&mut bytes, *at, *bit)).count();
             assert!(reported > 50, "closed {closed}: only {reported} of {} bits matter", bits.len());
         }

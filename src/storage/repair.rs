@@ -2,28 +2,28 @@
 //! come from or when to scrub.
 //!
 //! A segment is scrubbed in chunks, so that other work in the directory is never blocked for long. A replacement is written next to the
-//! damaged file under [`copy_name`], using `super::copy::append` and `measure`, and then renamed over it.
+//! damaged file under [`replacement_name`], using `super::snapshot_transfer::append` and `checksum_file`, and then renamed over it.
 //!
 //! Two replicas may encode the same records differently, and a replacement has the same name as the damaged segment. If its bytes differ
 //! from those that the newest local snapshot describes, the snapshot is rewritten after the rename. A crash between the two steps leaves a
 //! snapshot that does not match the file, and no ordering of two files avoids that. It is harmless because segments are self-verifying:
-//! [`open`] and [`assess`] accept a segment if all its checksums are valid and its record digest matches the snapshot.
-//! [`Assessment::Other`] then reports that only the snapshot needs rewriting. A file is never trusted by its name only.
+//! [`open`] and [`check_segment`] accept a segment if all its checksums are valid and its record digest matches the snapshot.
+//! [`SegmentHealth::Reencoded`] then reports that only the snapshot needs rewriting. A file is never trusted by its name only.
 
 use std::fmt;
 use std::io;
 
-use millpond_base::class::Class;
+use millpond_base::class::ErrorClass;
 use millpond_base::entry::{Position, SegmentMeta, ShardSnapshot, segments_within};
 use millpond_base::id::{Index, Offset, ShardId};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::copy::{self, Measured, PART};
-use super::disk::{Disk, OpenMode, remove_if_there};
-use super::segment::{Segment, SegmentError, folder};
+use super::snapshot_transfer::{self, FileChecksum, PART_SUFFIX};
+use super::disk::{Disk, OpenMode, remove_if_exists};
+use super::segment::{Segment, SegmentError, shard_dir};
 use super::snapshot::{self, SnapshotError, failed};
 
-pub(super) const COPY: &str = ".mend";
+pub(super) const REPAIR_SUFFIX: &str = ".mend";
 
 /// A failure to check or replace files. Finding damage is a normal result, not an error.
 #[derive(Debug, thiserror::Error)]
@@ -35,7 +35,7 @@ pub enum RepairError {
 }
 
 impl RepairError {
-    pub fn class(&self) -> Class {
+    pub fn class(&self) -> ErrorClass {
         match self {
             Self::Snapshot(error) => error.class(),
             Self::Segment(error) => error.class(),
@@ -54,7 +54,7 @@ pub struct Damage {
 }
 
 impl Damage {
-    fn of(shard: ShardId, meta: &SegmentMeta, error: &SegmentError) -> Self {
+    fn from_error(shard: ShardId, meta: &SegmentMeta, error: &SegmentError) -> Self {
         let at = match error {
             SegmentError::DamagedBlock { position, .. } => Some(*position),
             SegmentError::Io { .. }
@@ -62,7 +62,7 @@ impl Damage {
             | SegmentError::Damaged { .. }
             | SegmentError::Version { .. } => None,
         };
-        Self { file: format!("{}/{}", folder(shard), meta.name()), at, why: error.to_string() }
+        Self { file: format!("{}/{}", shard_dir(shard), meta.name()), at, why: error.to_string() }
     }
 }
 
@@ -74,7 +74,7 @@ impl fmt::Display for Damage {
 
 /// The result of opening a segment at replica startup.
 #[derive(Debug)]
-pub enum Opened {
+pub enum OpenedSegment {
     /// The segment matches its manifest, or is a valid, different encoding of the same records.
     Readable(Segment),
     /// The segment is unreadable. Holds its placeholder and the reason.
@@ -82,24 +82,24 @@ pub enum Opened {
 }
 
 /// Opens a segment that a snapshot references, or returns a placeholder if it is damaged or missing.
-pub fn open(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<Opened, SegmentError> {
+pub fn open(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<OpenedSegment, SegmentError> {
     let error = match Segment::open(disk, shard, meta) {
-        Ok(segment) => return Ok(Opened::Readable(segment)),
+        Ok(segment) => return Ok(OpenedSegment::Readable(segment)),
         Err(error) if error.is_damage() => error,
         Err(error) => return Err(error),
     };
-    Ok(match proven(disk, shard, meta)? {
-        Some(segment) => Opened::Readable(segment),
+    Ok(match open_if_equivalent(disk, shard, meta)? {
+        Some(segment) => OpenedSegment::Readable(segment),
         None => {
-            let damage = Damage::of(shard, meta, &error);
-            Opened::Lost(Segment::lost(shard, meta, &damage.why), damage)
+            let damage = Damage::from_error(shard, meta, &error);
+            OpenedSegment::Lost(Segment::lost(shard, meta, &damage.why), damage)
         }
     })
 }
 
 /// Opens the segment if it is a valid encoding of the records in `meta`, even if its length and hash differ.
-fn proven(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<Option<Segment>, SegmentError> {
-    let path = format!("{}/{}", folder(shard), meta.name());
+fn open_if_equivalent(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<Option<Segment>, SegmentError> {
+    let path = format!("{}/{}", shard_dir(shard), meta.name());
     let io = |action: &'static str| {
         let file = path.clone();
         move |source| SegmentError::Io { action, file, source }
@@ -109,29 +109,29 @@ fn proven(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<Option<
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(io("open")(error)),
     };
-    let proof = Segment::open(disk, shard, &SegmentMeta { bytes, ..*meta }).and_then(|mut segment| {
+    let verified = Segment::open(disk, shard, &SegmentMeta { bytes, ..*meta }).and_then(|mut segment| {
         for block in 0..segment.blocks().len() {
             segment.read(block)?;
         }
         segment.rehash()?;
         Ok(segment)
     });
-    match proof {
-        Ok(segment) => Ok(segment.spans_its_name().then_some(segment)),
+    match verified {
+        Ok(segment) => Ok(segment.offsets_match_name().then_some(segment)),
         Err(error) if error.is_damage() => Ok(None),
         Err(error) => Err(error),
     }
 }
 
 /// An incremental scrub of one segment.
-pub struct Reading {
+pub struct SegmentScrub {
     shard: ShardId,
     segment: Segment,
     hash: Box<Xxh3>,
     at: u64,
 }
 
-impl fmt::Debug for Reading {
+impl fmt::Debug for SegmentScrub {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Reading").field("segment", &self.segment.path()).field("at", &self.at).finish()
     }
@@ -139,52 +139,52 @@ impl fmt::Debug for Reading {
 
 /// The state of a scrub after one step.
 #[derive(Debug)]
-pub enum Read {
-    More(Reading),
+pub enum ScrubStep {
+    More(SegmentScrub),
     /// The file matches its manifest.
-    Whole,
+    Intact,
     Damaged(Damage),
 }
 
 /// Starts scrubbing a segment.
-pub fn read(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<Read, SegmentError> {
+pub fn start_scrub(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<ScrubStep, SegmentError> {
     match Segment::open(disk, shard, meta) {
-        Ok(segment) => Ok(Read::More(Reading { shard, segment, hash: Box::default(), at: 0 })),
-        Err(error) if error.is_damage() => Ok(Read::Damaged(Damage::of(shard, meta, &error))),
+        Ok(segment) => Ok(ScrubStep::More(SegmentScrub { shard, segment, hash: Box::default(), at: 0 })),
+        Err(error) if error.is_damage() => Ok(ScrubStep::Damaged(Damage::from_error(shard, meta, &error))),
         Err(error) => Err(error),
     }
 }
 
-impl Reading {
-    /// Returns the size of the next chunk, at most `piece`.
-    pub fn next(&self, piece: usize) -> usize {
-        piece.min(usize::try_from(self.segment.meta().bytes - self.at).unwrap_or(piece))
+impl SegmentScrub {
+    /// Returns the size of the next chunk, at most `chunk_bytes`.
+    pub fn next_chunk_len(&self, chunk_bytes: usize) -> usize {
+        chunk_bytes.min(usize::try_from(self.segment.meta().bytes - self.at).unwrap_or(chunk_bytes))
     }
 
-    /// Reads and hashes the next chunk, of at most `piece` bytes.
-    pub fn step(mut self, piece: usize) -> Result<Read, SegmentError> {
+    /// Reads and hashes the next chunk, of at most `chunk_bytes` bytes.
+    pub fn step(mut self, chunk_bytes: usize) -> Result<ScrubStep, SegmentError> {
         let meta = *self.segment.meta();
-        let mut bytes = vec![0; self.next(piece)];
+        let mut bytes = vec![0; self.next_chunk_len(chunk_bytes)];
         match self.segment.read_at(self.at, &mut bytes) {
             Ok(()) => {}
             Err(error) if error.is_damage() => {
                 let at = Some(self.at);
-                return Ok(Read::Damaged(Damage { at, ..Damage::of(self.shard, &meta, &error) }));
+                return Ok(ScrubStep::Damaged(Damage { at, ..Damage::from_error(self.shard, &meta, &error) }));
             }
             Err(error) => return Err(error),
         }
         self.hash.update(&bytes);
         self.at += bytes.len() as u64;
         if self.at < meta.bytes {
-            return Ok(Read::More(self));
+            return Ok(ScrubStep::More(self));
         }
         if self.hash.digest128() == meta.hash {
-            return Ok(Read::Whole);
+            return Ok(ScrubStep::Intact);
         }
         match self.segment.verify() {
             // The read error was transient: a second read returned the right bytes.
-            Ok(()) => Ok(Read::Whole),
-            Err(error) if error.is_damage() => Ok(Read::Damaged(Damage::of(self.shard, &meta, &error))),
+            Ok(()) => Ok(ScrubStep::Intact),
+            Err(error) if error.is_damage() => Ok(ScrubStep::Damaged(Damage::from_error(self.shard, &meta, &error))),
             Err(error) => Err(error),
         }
     }
@@ -192,28 +192,28 @@ impl Reading {
 
 /// The result of checking a segment, which determines the repair.
 #[derive(Debug)]
-pub enum Assessment {
+pub enum SegmentHealth {
     /// The newest local snapshot does not reference it. No repair is needed.
-    Unnamed,
+    Unreferenced,
     /// It matches the newest snapshot. No repair is needed.
-    Whole(Segment),
-    /// It is intact and has the right records, but in a different encoding. [`name_as_it_is`] must rewrite the snapshot.
-    Other(Segment),
+    Intact(Segment),
+    /// It is intact and has the right records, but in a different encoding. [`update_snapshot_entry`] must rewrite the snapshot.
+    Reencoded(Segment),
     /// It is damaged or missing and must be fetched from another replica.
     Damaged(SegmentMeta, Damage),
 }
 
 /// Fully checks the segment with these offsets. Reads the whole file.
-pub fn assess(disk: &dyn Disk, shard: ShardId, offsets: (Offset, Offset)) -> Result<Assessment, RepairError> {
-    let Some((_, meta)) = named(disk, shard, offsets)? else { return Ok(Assessment::Unnamed) };
+pub fn check_segment(disk: &dyn Disk, shard: ShardId, offsets: (Offset, Offset)) -> Result<SegmentHealth, RepairError> {
+    let Some((_, meta)) = named(disk, shard, offsets)? else { return Ok(SegmentHealth::Unreferenced) };
     let error = match Segment::open(disk, shard, &meta).and_then(|segment| segment.verify().map(|()| segment)) {
-        Ok(segment) => return Ok(Assessment::Whole(segment)),
+        Ok(segment) => return Ok(SegmentHealth::Intact(segment)),
         Err(error) if error.is_damage() => error,
         Err(error) => return Err(error.into()),
     };
-    Ok(match proven(disk, shard, &meta)? {
-        Some(segment) => Assessment::Other(segment),
-        None => Assessment::Damaged(meta, Damage::of(shard, &meta, &error)),
+    Ok(match open_if_equivalent(disk, shard, &meta)? {
+        Some(segment) => SegmentHealth::Reencoded(segment),
+        None => SegmentHealth::Damaged(meta, Damage::from_error(shard, &meta, &error)),
     })
 }
 
@@ -229,30 +229,30 @@ fn named(
 }
 
 /// Returns the name of the replacement for file `name`, without the `.part` suffix.
-pub fn copy_name(name: &str) -> String {
-    format!("{name}{COPY}")
+pub fn replacement_name(name: &str) -> String {
+    format!("{name}{REPAIR_SUFFIX}")
 }
 
 /// Deletes replacement files left by an earlier incarnation.
-pub fn discard(disk: &dyn Disk, shard: ShardId) -> Result<(), SnapshotError> {
-    let (folder, end) = (folder(shard), format!("{COPY}{PART}"));
-    for name in disk.list(&folder).map_err(failed("list", &folder))?.iter().filter(|name| name.ends_with(&end)) {
-        let path = format!("{folder}/{name}");
-        remove_if_there(disk, &path).map_err(failed("remove", &path))?;
+pub fn remove_replacements(disk: &dyn Disk, shard: ShardId) -> Result<(), SnapshotError> {
+    let (dir, end) = (shard_dir(shard), format!("{REPAIR_SUFFIX}{PART_SUFFIX}"));
+    for name in disk.list(&dir).map_err(failed("list", &dir))?.iter().filter(|name| name.ends_with(&end)) {
+        let path = format!("{dir}/{name}");
+        remove_if_exists(disk, &path).map_err(failed("remove", &path))?;
     }
     Ok(())
 }
 
 /// The result of installing a replacement.
 #[derive(Debug)]
-pub enum Mended<T> {
+pub enum RepairOutcome<T> {
     /// The replacement is installed and durable.
     Done(T),
     /// The replacement does not match or is no longer needed. It was deleted and nothing else changed.
-    Unfit(String),
+    Rejected(String),
 }
 
-/// Replaces local segments, usually one damaged segment, with fully fetched segments that hold the same records. `copies` gives their
+/// Replaces local segments, usually one damaged segment, with fully fetched segments that hold the same records. `replacements` gives their
 /// expected lengths and hashes.
 ///
 /// If the two replicas compacted differently, the snapshot is rewritten to reference the new segments. The old files are left for the
@@ -260,40 +260,40 @@ pub enum Mended<T> {
 pub fn install_segments(
     disk: &dyn Disk,
     shard: ShardId,
-    copies: &[SegmentMeta],
-) -> Result<Mended<Vec<Segment>>, RepairError> {
-    let part = |copy: &SegmentMeta| format!("{}{PART}", copy_name(&copy.name()));
-    let unfit = |why: &str| {
-        copies.iter().try_for_each(|copy| remove_part(disk, shard, &part(copy)))?;
-        let names: Vec<String> = copies.iter().map(SegmentMeta::name).collect();
-        Ok(Mended::Unfit(format!("{}: {why}", names.join(", "))))
+    replacements: &[SegmentMeta],
+) -> Result<RepairOutcome<Vec<Segment>>, RepairError> {
+    let part = |copy: &SegmentMeta| format!("{}{PART_SUFFIX}", replacement_name(&copy.name()));
+    let reject = |why: &str| {
+        replacements.iter().try_for_each(|copy| remove_part(disk, shard, &part(copy)))?;
+        let names: Vec<String> = replacements.iter().map(SegmentMeta::name).collect();
+        Ok(RepairOutcome::Rejected(format!("{}: {why}", names.join(", "))))
     };
     let latest = snapshot::latest(disk, shard)?.newest;
-    let (Some(mut stored), Some(all)) = (latest, SegmentMeta::joined(copies)) else {
-        return unfit("there is no local segment to replace");
+    let (Some(mut stored), Some(all)) = (latest, SegmentMeta::joined(replacements)) else {
+        return reject("there is no local segment to replace");
     };
     let named = &mut stored.snapshot.segments;
     let Some(within) = segments_within(named, all.offsets(), |meta| meta) else {
-        return unfit("the newest local snapshot no longer references it");
+        return reject("the newest local snapshot no longer references it");
     };
     let own = &named[within.clone()];
     if SegmentMeta::joined(own).is_none_or(|own| own.digest != all.digest) {
-        return unfit("the replacement has different records");
+        return reject("the replacement has different records");
     }
-    for copy in copies {
-        if copy::measure(disk, shard, &part(copy))? != Some(Measured { bytes: copy.bytes, hash: copy.hash }) {
-            return unfit("the replacement does not match its manifest");
+    for copy in replacements {
+        if snapshot_transfer::checksum_file(disk, shard, &part(copy))? != Some(FileChecksum { bytes: copy.bytes, hash: copy.hash }) {
+            return reject("the replacement does not match its manifest");
         }
     }
-    let metas = match (own, copies) {
+    let metas = match (own, replacements) {
         // The other manifest fields depend only on the records, so keep this replica's values.
         ([own], [copy]) => vec![SegmentMeta { bytes: copy.bytes, hash: copy.hash, ..*own }],
-        _ => copies.to_vec(),
+        _ => replacements.to_vec(),
     };
     let replaced = SegmentMeta::joined(&metas).map(|meta| meta.offsets());
     assert_eq!(replaced, Some(all.offsets()), "the replacements must cover exactly the offsets that they replace");
-    for copy in copies {
-        give_name(disk, shard, &part(copy), &copy.name())?;
+    for copy in replacements {
+        rename_part(disk, shard, &part(copy), &copy.name())?;
     }
     let open = |meta| Segment::open(disk, shard, meta);
     let segments = metas.iter().map(open).collect::<Result<_, _>>()?;
@@ -301,11 +301,11 @@ pub fn install_segments(
         named.splice(within, metas);
         snapshot::write(disk, &stored.snapshot, &stored.conf)?;
     }
-    Ok(Mended::Done(segments))
+    Ok(RepairOutcome::Done(segments))
 }
 
 /// Rewrites the newest snapshot to describe the segment as `meta`, unless it already does.
-pub fn name_as_it_is(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<(), RepairError> {
+pub fn update_snapshot_entry(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<(), RepairError> {
     let Some((mut stored, own)) = named(disk, shard, (meta.from, meta.to))? else { return Ok(()) };
     if own != *meta {
         for named in stored.snapshot.segments.iter_mut().filter(|named| named.name() == meta.name()) {
@@ -318,7 +318,7 @@ pub fn name_as_it_is(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Res
 
 /// The files that one scrub round checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Files {
+pub struct ScrubTargets {
     /// A damaged snapshot that is newer than every intact one, if any.
     pub damaged: Option<(Index, Damage)>,
     /// The size of the newest intact snapshot, which has already been read.
@@ -328,17 +328,17 @@ pub struct Files {
 }
 
 /// Reads a group's snapshots and lists the files to scrub. The metadata group has no segments.
-pub fn files(disk: &dyn Disk, shard: ShardId) -> Result<Files, SnapshotError> {
+pub fn scrub_targets(disk: &dyn Disk, shard: ShardId) -> Result<ScrubTargets, SnapshotError> {
     let latest = snapshot::latest(disk, shard)?;
     let damaged = latest.damaged.into_iter().next().map(|(index, error)| {
         let file = snapshot::path(shard, index);
         (index, Damage { file, at: None, why: error.to_string() })
     });
-    let Some(stored) = latest.newest else { return Ok(Files { damaged, ..Files::default() }) };
+    let Some(stored) = latest.newest else { return Ok(ScrubTargets { damaged, ..ScrubTargets::default() }) };
     let path = snapshot::path(shard, stored.snapshot.position.index);
     let bytes =
         disk.open(&path, OpenMode::Read).and_then(|file| file.len()).map_err(failed("get the size of", &path))?;
-    Ok(Files { damaged, bytes, segments: stored.snapshot.segments })
+    Ok(ScrubTargets { damaged, bytes, segments: stored.snapshot.segments })
 }
 
 /// Replaces a damaged snapshot with a fully fetched one at the same position. `fits` gives its expected length and hash. Local segments
@@ -347,42 +347,42 @@ pub fn install_snapshot(
     disk: &dyn Disk,
     shard: ShardId,
     position: Position,
-    fits: Measured,
-) -> Result<Mended<()>, RepairError> {
+    fits: FileChecksum,
+) -> Result<RepairOutcome<()>, RepairError> {
     let name = snapshot::name(position.index);
-    let part = format!("{}{PART}", copy_name(&name));
-    let unfit = |why: String| {
+    let part = format!("{}{PART_SUFFIX}", replacement_name(&name));
+    let reject = |why: String| {
         remove_part(disk, shard, &part)?;
-        Ok(Mended::Unfit(why))
+        Ok(RepairOutcome::Rejected(why))
     };
-    if files(disk, shard)?.damaged.is_none_or(|(damaged, _)| damaged != position.index) {
-        return unfit(format!("{name} no longer needs repair"));
+    if scrub_targets(disk, shard)?.damaged.is_none_or(|(damaged, _)| damaged != position.index) {
+        return reject(format!("{name} no longer needs repair"));
     }
-    if copy::measure(disk, shard, &part)? != Some(fits) {
-        return unfit(format!("the replacement for {name} does not match its manifest"));
+    if snapshot_transfer::checksum_file(disk, shard, &part)? != Some(fits) {
+        return reject(format!("the replacement for {name} does not match its manifest"));
     }
-    let mut stored = match snapshot::read_from(disk, format!("{}/{part}", folder(shard)), shard, position.index) {
+    let mut stored = match snapshot::read_from(disk, format!("{}/{part}", shard_dir(shard)), shard, position.index) {
         Ok(stored) => stored,
-        Err(error @ SnapshotError::Damaged { .. }) => return unfit(error.to_string()),
+        Err(error @ SnapshotError::Damaged { .. }) => return reject(error.to_string()),
         Err(error) => return Err(error.into()),
     };
     if stored.snapshot.position != position {
-        return unfit(format!("the replacement for {name} has a different term"));
+        return reject(format!("the replacement for {name} has a different term"));
     }
-    if own_bytes(disk, &mut stored.snapshot)? {
+    if adopt_local_segments(disk, &mut stored.snapshot)? {
         snapshot::write(disk, &stored.snapshot, &stored.conf)?;
         remove_part(disk, shard, &part)?;
     } else {
-        give_name(disk, shard, &part, &name)?;
+        rename_part(disk, shard, &part, &name)?;
     }
-    Ok(Mended::Done(()))
+    Ok(RepairOutcome::Done(()))
 }
 
 /// Updates the snapshot's entries to match the local segment files. Returns whether any entry changed.
-fn own_bytes(disk: &dyn Disk, snapshot: &mut ShardSnapshot) -> Result<bool, SegmentError> {
+fn adopt_local_segments(disk: &dyn Disk, snapshot: &mut ShardSnapshot) -> Result<bool, SegmentError> {
     let mut others = false;
     for meta in &mut snapshot.segments {
-        if let Opened::Readable(segment) = open(disk, snapshot.shard, meta)? {
+        if let OpenedSegment::Readable(segment) = open(disk, snapshot.shard, meta)? {
             others |= *meta != *segment.meta();
             *meta = *segment.meta();
         }
@@ -390,16 +390,16 @@ fn own_bytes(disk: &dyn Disk, snapshot: &mut ShardSnapshot) -> Result<bool, Segm
     Ok(others)
 }
 
-fn give_name(disk: &dyn Disk, shard: ShardId, part: &str, name: &str) -> Result<(), SnapshotError> {
-    let folder = folder(shard);
-    let from = format!("{folder}/{part}");
-    disk.rename(&from, &format!("{folder}/{name}")).map_err(failed("rename", &from))?;
-    disk.sync_folder(&folder).map_err(failed("sync", &folder))
+fn rename_part(disk: &dyn Disk, shard: ShardId, part: &str, name: &str) -> Result<(), SnapshotError> {
+    let dir = shard_dir(shard);
+    let from = format!("{dir}/{part}");
+    disk.rename(&from, &format!("{dir}/{name}")).map_err(failed("rename", &from))?;
+    disk.sync_dir(&dir).map_err(failed("sync", &dir))
 }
 
 fn remove_part(disk: &dyn Disk, shard: ShardId, part: &str) -> Result<(), SnapshotError> {
-    let path = format!("{}/{part}", folder(shard));
-    remove_if_there(disk, &path).map_err(failed("remove", &path))
+    let path = format!("{}/{part}", shard_dir(shard));
+    remove_if_exists(disk, &path).map_err(failed("remove", &path))
 }
 
 #[cfg(test)]

@@ -33,18 +33,18 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 pub use self::index::BlockEntry;
 use self::index::{decode_index, field, index_sum};
 pub use self::writer::SegmentWriter;
-use super::disk::{Disk, DiskFile, OpenMode, is_full, remove_if_there, remove_unless_leased};
-use millpond_base::class::Class;
+use super::disk::{Disk, DiskFile, OpenMode, is_full, remove_if_exists, remove_unless_leased};
+use millpond_base::class::ErrorClass;
 use millpond_base::entry::{SegmentMeta, segment_offsets};
 use millpond_base::id::{Offset, ShardId};
 use millpond_base::limits::SEGMENT_INDEX_BYTES_MAX;
 use millpond_base::mutant;
 use millpond_base::record::{Stream, Summary};
 
-const HEAD: usize = 16;
-const FOOT: usize = 56;
+const HEADER_BYTES: usize = 16;
+const FOOTER_BYTES: usize = 56;
 /// The offset of the checksum within the footer.
-const SUM: usize = 32;
+const FOOTER_CHECKSUM_AT: usize = 32;
 const MAGIC: &[u8; 4] = b"MPSG";
 const MAGIC_END: &[u8; 4] = b"MPSF";
 const VERSION: u8 = 1;
@@ -97,11 +97,11 @@ pub enum SegmentError {
 
 impl SegmentError {
     /// Returns the error class. Damage can be repaired from another replica and a full disk can clear. Other errors need an operator.
-    pub fn class(&self) -> Class {
+    pub fn class(&self) -> ErrorClass {
         match self {
-            Self::DamagedBlock { .. } | Self::Lost { .. } | Self::Damaged { .. } => Class::Retry,
-            Self::Io { source, .. } if is_full(source) => Class::Retry,
-            Self::Io { .. } | Self::Version { .. } => Class::Fatal,
+            Self::DamagedBlock { .. } | Self::Lost { .. } | Self::Damaged { .. } => ErrorClass::Retry,
+            Self::Io { source, .. } if is_full(source) => ErrorClass::Retry,
+            Self::Io { .. } | Self::Version { .. } => ErrorClass::Fatal,
         }
     }
 
@@ -126,7 +126,7 @@ pub struct LostRange {
 }
 
 impl LostRange {
-    fn of(summary: &Summary) -> Self {
+    fn from_summary(summary: &Summary) -> Self {
         Self {
             first: Offset(summary.first_offset),
             last: Offset(summary.last_offset),
@@ -144,7 +144,7 @@ impl fmt::Display for LostRange {
 }
 
 /// Returns a shard's directory, relative to the data directory.
-pub fn folder(shard: ShardId) -> String {
+pub fn shard_dir(shard: ShardId) -> String {
     if shard == ShardId::METADATA { "metadata".to_owned() } else { format!("shards/{}", shard.0) }
 }
 
@@ -155,12 +155,12 @@ fn failed<'a>(action: &'static str, file: &'a str) -> impl FnOnce(io::Error) -> 
 /// Deletes unfinished segments and those not in `segments`, such as the output of a seal that was never registered. Leased files are left
 /// for a later call.
 pub fn remove_unregistered(disk: &dyn Disk, shard: ShardId, segments: &[SegmentMeta]) -> Result<(), SegmentError> {
-    let folder = folder(shard);
+    let shard_dir = shard_dir(shard);
     let known: std::collections::BTreeSet<String> = segments.iter().map(SegmentMeta::name).collect();
-    for name in disk.list(&folder).map_err(failed("list", &folder))? {
+    for name in disk.list(&shard_dir).map_err(failed("list", &shard_dir))? {
         let segment = name.ends_with(".blocks") || name.ends_with(".blocks.tmp");
         if segment && !known.contains(&name) {
-            let path = format!("{folder}/{name}");
+            let path = format!("{shard_dir}/{name}");
             remove_unless_leased(disk, &path).map_err(failed("remove", &path))?;
         }
     }
@@ -170,22 +170,22 @@ pub fn remove_unregistered(disk: &dyn Disk, shard: ShardId, segments: &[SegmentM
 /// Deletes the unfinished segment that starts at offset `from`.
 pub fn remove_unfinished(disk: &dyn Disk, shard: ShardId, from: Offset) -> Result<(), SegmentError> {
     let path = unfinished(shard, from);
-    remove_if_there(disk, &path).map_err(failed("remove", &path))
+    remove_if_exists(disk, &path).map_err(failed("remove", &path))
 }
 
 fn unfinished(shard: ShardId, from: Offset) -> String {
-    format!("{}/{:020}.blocks.tmp", folder(shard), from.0)
+    format!("{}/{:020}.blocks.tmp", shard_dir(shard), from.0)
 }
 
 /// Deletes the segments that end before offset `first`. Retention must have expired them, and the newest snapshot must not reference them.
 /// Returns the number of leased files, which are left for a later call.
 pub fn remove_below(disk: &dyn Disk, shard: ShardId, first: Offset) -> Result<usize, SegmentError> {
-    let folder = folder(shard);
+    let shard_dir = shard_dir(shard);
     let mut leased = 0;
-    for name in disk.list(&folder).map_err(failed("list", &folder))? {
+    for name in disk.list(&shard_dir).map_err(failed("list", &shard_dir))? {
         if segment_offsets(&name).is_some_and(|(_, to)| to < first) {
-            let path = format!("{folder}/{name}");
-            match remove_if_there(disk, &path) {
+            let path = format!("{shard_dir}/{name}");
+            match remove_if_exists(disk, &path) {
                 Err(error) if error.kind() == io::ErrorKind::ResourceBusy => leased += 1,
                 outcome => outcome.map_err(failed("remove", &path))?,
             }
@@ -195,7 +195,7 @@ pub fn remove_below(disk: &dyn Disk, shard: ShardId, first: Offset) -> Result<us
 }
 
 #[derive(Clone, Debug)]
-enum Body {
+enum SegmentBody {
     Open(Arc<dyn DiskFile>),
     /// The reason that the file could not be opened.
     Lost(Arc<str>),
@@ -205,7 +205,7 @@ enum Body {
 #[derive(Clone, Debug)]
 pub struct Segment {
     path: Arc<str>,
-    body: Body,
+    body: SegmentBody,
     meta: SegmentMeta,
     streams: Arc<[Stream]>,
     blocks: Arc<[BlockEntry]>,
@@ -214,37 +214,37 @@ pub struct Segment {
 impl Segment {
     /// Opens the segment that `meta` describes and verifies its index.
     pub fn open(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<Self, SegmentError> {
-        let path = format!("{}/{}", folder(shard), meta.name());
+        let path = format!("{}/{}", shard_dir(shard), meta.name());
         let damaged = |part| SegmentError::Damaged { file: path.clone(), part };
         let file = disk.open(&path, OpenMode::Read).map_err(failed("open", &path))?;
         let len = file.len().map_err(failed("get the size of", &path))?;
-        if len != meta.bytes || len < (HEAD + FOOT) as u64 {
+        if len != meta.bytes || len < (HEADER_BYTES + FOOTER_BYTES) as u64 {
             return Err(damaged("its length does not match the manifest"));
         }
-        let (mut head, mut foot) = ([0; HEAD], [0; FOOT]);
-        file.read_at(0, &mut head).map_err(failed("read", &path))?;
-        file.read_at(len - FOOT as u64, &mut foot).map_err(failed("read", &path))?;
-        if &head[..4] != MAGIC || head[12..] != crc32c::crc32c(&head[..12]).to_le_bytes() {
+        let (mut header, mut footer) = ([0; HEADER_BYTES], [0; FOOTER_BYTES]);
+        file.read_at(0, &mut header).map_err(failed("read", &path))?;
+        file.read_at(len - FOOTER_BYTES as u64, &mut footer).map_err(failed("read", &path))?;
+        if &header[..4] != MAGIC || header[12..] != crc32c::crc32c(&header[..12]).to_le_bytes() {
             return Err(damaged("header"));
         }
-        if head[4] != VERSION {
-            return Err(SegmentError::Version { file: path, found: head[4] });
+        if header[4] != VERSION {
+            return Err(SegmentError::Version { file: path, found: header[4] });
         }
-        let (at, index_len) = (u64::from_le_bytes(field(&foot, 0)), u64::from_le_bytes(field(&foot, 8)));
-        let fits = at >= HEAD as u64 && at.checked_add(index_len) == Some(len - FOOT as u64);
-        if !fits || index_len > SEGMENT_INDEX_BYTES_MAX as u64 || foot[48..52] != [0; 4] || &foot[52..] != MAGIC_END {
+        let (at, index_len) = (u64::from_le_bytes(field(&footer, 0)), u64::from_le_bytes(field(&footer, 8)));
+        let fits = at >= HEADER_BYTES as u64 && at.checked_add(index_len) == Some(len - FOOTER_BYTES as u64);
+        if !fits || index_len > SEGMENT_INDEX_BYTES_MAX as u64 || footer[48..52] != [0; 4] || &footer[52..] != MAGIC_END {
             return Err(damaged("footer"));
         }
         let mut index = vec![0; usize::try_from(index_len).map_err(|_| damaged("footer"))?];
         file.read_at(at, &mut index).map_err(failed("read", &path))?;
-        if foot[SUM..SUM + 16] != index_sum(&head, &index, &foot[..SUM]).to_le_bytes() {
+        if footer[FOOTER_CHECKSUM_AT..FOOTER_CHECKSUM_AT + 16] != index_sum(&header, &index, &footer[..FOOTER_CHECKSUM_AT]).to_le_bytes() {
             return Err(damaged("index"));
         }
-        if head[8..12] != shard.0.to_le_bytes() || foot[16..SUM] != meta.digest.to_le_bytes() {
+        if header[8..12] != shard.0.to_le_bytes() || footer[16..FOOTER_CHECKSUM_AT] != meta.digest.to_le_bytes() {
             return Err(damaged("its shard or digest does not match the manifest"));
         }
         let (streams, blocks) = decode_index(&index, at).ok_or_else(|| damaged("index"))?;
-        let body = Body::Open(file);
+        let body = SegmentBody::Open(file);
         Ok(Self { path: path.into(), body, meta: *meta, streams: streams.into(), blocks: blocks.into() })
     }
 
@@ -260,13 +260,13 @@ impl Segment {
             raw_bytes: meta.raw_bytes,
         };
         let block = BlockEntry { summary, position: 0, len: 0, sum: 0, streams: [].into() };
-        let path = format!("{}/{}", folder(shard), meta.name()).into();
-        Self { path, body: Body::Lost(why.into()), meta: *meta, streams: [].into(), blocks: [block].into() }
+        let path = format!("{}/{}", shard_dir(shard), meta.name()).into();
+        Self { path, body: SegmentBody::Lost(why.into()), meta: *meta, streams: [].into(), blocks: [block].into() }
     }
 
     /// Returns whether this is a placeholder for an unreadable segment.
     pub fn is_lost(&self) -> bool {
-        matches!(self.body, Body::Lost(_))
+        matches!(self.body, SegmentBody::Lost(_))
     }
 
     pub fn meta(&self) -> &SegmentMeta {
@@ -321,7 +321,7 @@ impl Segment {
     /// # Panics
     /// Panics if `block` is out of range.
     pub fn range(&self, block: usize) -> LostRange {
-        LostRange::of(&self.blocks[block].summary)
+        LostRange::from_summary(&self.blocks[block].summary)
     }
 
     /// Reads a block and verifies its checksum.
@@ -330,7 +330,7 @@ impl Segment {
     /// Panics if `block` is out of range.
     pub fn read(&self, block: usize) -> Result<Bytes, SegmentError> {
         let entry = &self.blocks[block];
-        let (file, position, range) = (self.path.to_string(), entry.position, LostRange::of(&entry.summary));
+        let (file, position, range) = (self.path.to_string(), entry.position, LostRange::from_summary(&entry.summary));
         let mut bytes = vec![0; entry.len as usize];
         match self.read_at(position, &mut bytes) {
             Ok(()) if xxh3_64(&bytes) == entry.sum || mutant!(DamageServed) => Ok(bytes.into()),
@@ -348,7 +348,7 @@ impl Segment {
     pub fn read_part(&self, block: usize, at: usize, into: &mut [u8]) -> Result<(), SegmentError> {
         let BlockEntry { position, len, summary, .. } = &self.blocks[block];
         if at + into.len() > *len as usize {
-            let (file, range) = (self.path.to_string(), LostRange::of(summary));
+            let (file, range) = (self.path.to_string(), LostRange::from_summary(summary));
             return Err(SegmentError::DamagedBlock { file, block, position: *position, range });
         }
         self.read_at(position + at as u64, into)
@@ -357,9 +357,9 @@ impl Segment {
     /// Reads bytes of the file without verifying them.
     pub(super) fn read_at(&self, at: u64, into: &mut [u8]) -> Result<(), SegmentError> {
         match &self.body {
-            Body::Open(file) => file.read_at(at, into).map_err(failed("read", &self.path)),
-            Body::Lost(why) => {
-                let range = LostRange::of(&self.blocks[0].summary);
+            SegmentBody::Open(file) => file.read_at(at, into).map_err(failed("read", &self.path)),
+            SegmentBody::Lost(why) => {
+                let range = LostRange::from_summary(&self.blocks[0].summary);
                 Err(SegmentError::Lost { file: self.path.to_string(), why: Arc::clone(why), range })
             }
         }
@@ -370,7 +370,7 @@ impl Segment {
         for block in 0..self.blocks.len() {
             self.read(block)?;
         }
-        if self.measure()? == self.meta.hash {
+        if self.hash_file()? == self.meta.hash {
             Ok(())
         } else {
             Err(SegmentError::Damaged { file: self.path.to_string(), part: "its hash does not match the manifest" })
@@ -381,25 +381,25 @@ impl Segment {
 impl Segment {
     /// Replaces the hash in the segment's metadata with that of the file. Call this only after verifying all checksums.
     pub(super) fn rehash(&mut self) -> Result<(), SegmentError> {
-        self.meta.hash = self.measure()?;
+        self.meta.hash = self.hash_file()?;
         Ok(())
     }
 
     /// Returns whether the blocks cover exactly the offset range in the file's name.
-    pub(super) fn spans_its_name(&self) -> bool {
+    pub(super) fn offsets_match_name(&self) -> bool {
         let summaries = || self.blocks.iter().map(|block| &block.summary);
         summaries().map(|summary| summary.first_offset).min() == Some(self.meta.from.0)
             && summaries().map(|summary| summary.last_offset).max() == Some(self.meta.to.0)
     }
 
-    fn measure(&self) -> Result<u128, SegmentError> {
+    fn hash_file(&self) -> Result<u128, SegmentError> {
         let mut hash = Xxh3::new();
-        let mut piece = vec![0; READ_BYTES];
+        let mut chunk = vec![0; READ_BYTES];
         let mut at = 0;
         while at < self.meta.bytes {
-            let len = piece.len().min(usize::try_from(self.meta.bytes - at).unwrap_or(READ_BYTES));
-            self.read_at(at, &mut piece[..len])?;
-            hash.update(&piece[..len]);
+            let len = chunk.len().min(usize::try_from(self.meta.bytes - at).unwrap_or(READ_BYTES));
+            self.read_at(at, &mut chunk[..len])?;
+            hash.update(&chunk[..len]);
             at += len as u64;
         }
         Ok(hash.digest128())
@@ -458,16 +458,16 @@ mod tests {
     fn every_bit_flip_is_detected_and_a_damaged_block_is_never_returned() {
         let disk = LossyDisk::new(2);
         let meta = write(&disk).unwrap();
-        let path = format!("{}/{}", folder(SHARD), meta.name());
+        let path = format!("{}/{}", shard_dir(SHARD), meta.name());
         for offset in 0..meta.bytes {
             let bit = u8::try_from(offset % 8).unwrap();
             assert!(disk.flip_bit(&path, offset, bit));
             let found = Segment::open(&disk, SHARD, &meta).and_then(|segment| segment.verify());
             assert!(found.is_err(), "byte {offset}");
-            if (HEAD as u64..HEAD as u64 + 15).contains(&offset) {
+            if (HEADER_BYTES as u64..HEADER_BYTES as u64 + 15).contains(&offset) {
                 let error = Segment::open(&disk, SHARD, &meta).unwrap().read(0).unwrap_err();
                 assert!(matches!(&error, SegmentError::DamagedBlock { block: 0, .. }), "{error}");
-                assert_eq!(error.class(), Class::Retry);
+                assert_eq!(error.class(), ErrorClass::Retry);
             }
             disk.flip_bit(&path, offset, bit);
         }
@@ -480,7 +480,7 @@ mod tests {
         let meta = write(&disk).unwrap();
         let segment = Segment::open(&disk, SHARD, &meta).unwrap();
         let file = disk.open(segment.path(), OpenMode::ReadWrite).unwrap();
-        file.set_len(HEAD as u64 + 20).unwrap();
+        file.set_len(HEADER_BYTES as u64 + 20).unwrap();
         assert_eq!(segment.read(0).unwrap(), "the first block");
         let error = segment.read(1).unwrap_err();
         assert!(matches!(&error, SegmentError::DamagedBlock { block: 1, .. }) && error.is_damage(), "{error}");
@@ -509,9 +509,9 @@ mod tests {
         unfinished.push(b"x", summary(20, 20), &[]).unwrap();
         drop(unfinished);
         remove_unregistered(&disk, SHARD, &[meta]).unwrap();
-        assert_eq!(disk.list(&folder(SHARD)).unwrap(), [meta.name()]);
+        assert_eq!(disk.list(&shard_dir(SHARD)).unwrap(), [meta.name()]);
         remove_unregistered(&disk, SHARD, &[]).unwrap();
-        assert!(disk.list(&folder(SHARD)).unwrap().is_empty());
+        assert!(disk.list(&shard_dir(SHARD)).unwrap().is_empty());
     }
 
     proptest! {
@@ -524,7 +524,7 @@ mod tests {
             disk.power_off_after(after);
             let done = write(&disk).is_ok();
             disk.crash();
-            let there = disk.list(&folder(SHARD)).unwrap().contains(&expected.name());
+            let there = disk.list(&shard_dir(SHARD)).unwrap().contains(&expected.name());
             prop_assert!(there || !done);
             if there {
                 Segment::open(&disk, SHARD, &expected).unwrap().verify().unwrap();

@@ -27,23 +27,23 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond_base::class::Class;
+use millpond_base::class::ErrorClass;
 use millpond_base::entry::{Position, SegmentMeta, ShardSnapshot, segment_name};
 use millpond_base::id::{Index, Offset, ShardId, Term};
 use millpond_base::limits::{REDB_CACHE_BYTES, SNAPSHOT_VALUE_BYTES_MAX};
 use redb::{Database, ReadableDatabase, TableDefinition};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::disk::{self, Disk, DiskFile, OpenMode, remove_if_there, remove_unless_leased};
+use super::disk::{self, Disk, DiskFile, OpenMode, remove_if_exists, remove_unless_leased};
 use super::redb_backend::{DiskBackend, Overlay};
-use super::segment::folder;
+use super::segment::shard_dir;
 
 const VALUES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("values");
 const VERSION: u8 = 2;
 /// The format without the trailing first offset.
 const VERSION_1: u8 = 1;
-const HEAD_BYTES_1: usize = 57;
-const HEAD_BYTES: usize = HEAD_BYTES_1 + 8;
+const HEADER_BYTES_V1: usize = 57;
+const HEADER_BYTES: usize = HEADER_BYTES_V1 + 8;
 const SEGMENT_BYTES: usize = 80;
 const SUM_BYTES: usize = 8;
 
@@ -85,12 +85,12 @@ pub enum SnapshotError {
 
 impl SnapshotError {
     /// Returns the error class. Damage can be repaired from another replica and a full disk can clear. Other errors need an operator.
-    pub fn class(&self) -> Class {
+    pub fn class(&self) -> ErrorClass {
         match self {
-            Self::Damaged { .. } => Class::Retry,
-            Self::Io { source, .. } if disk::is_full(source) => Class::Retry,
-            Self::Redb { source, .. } if is_full(source) => Class::Retry,
-            Self::Io { .. } | Self::Redb { .. } | Self::Version { .. } => Class::Fatal,
+            Self::Damaged { .. } => ErrorClass::Retry,
+            Self::Io { source, .. } if disk::is_full(source) => ErrorClass::Retry,
+            Self::Redb { source, .. } if is_full(source) => ErrorClass::Retry,
+            Self::Io { .. } | Self::Redb { .. } | Self::Version { .. } => ErrorClass::Fatal,
         }
     }
 }
@@ -121,7 +121,7 @@ pub struct StoredMetadata {
 
 /// The result of searching for a group's newest snapshot.
 #[derive(Debug)]
-pub struct Latest<T> {
+pub struct LatestSnapshot<T> {
     /// The newest intact snapshot.
     pub newest: Option<T>,
     /// Newer snapshots that are damaged. If the Raft log was trimmed up to one of these, `newest` is too old to start from.
@@ -130,14 +130,14 @@ pub struct Latest<T> {
 
 /// Durably writes a shard's snapshot, replacing any with the same index.
 pub fn write(disk: &dyn Disk, snapshot: &ShardSnapshot, conf: &[u8]) -> Result<(), SnapshotError> {
-    let image = Image {
+    let image = SnapshotImage {
         shard: snapshot.shard,
         position: snapshot.position,
         first_offset: snapshot.first_offset,
         next_offset: snapshot.next_offset,
         time: snapshot.time,
         sections: [
-            pieces(conf),
+            chunks(conf),
             encode_segments(&snapshot.segments),
             snapshot.keys.clone(),
             snapshot.streams.clone(),
@@ -149,13 +149,13 @@ pub fn write(disk: &dyn Disk, snapshot: &ShardSnapshot, conf: &[u8]) -> Result<(
 
 /// Durably writes a snapshot of the metadata group, replacing any with the same index.
 pub fn write_metadata(disk: &dyn Disk, snapshot: &StoredMetadata) -> Result<(), SnapshotError> {
-    let image = Image {
+    let image = SnapshotImage {
         shard: ShardId::METADATA,
         position: snapshot.position,
         first_offset: Offset(0),
         next_offset: Offset(0),
         time: 0,
-        sections: [pieces(&snapshot.conf), Vec::new(), Vec::new(), Vec::new(), pieces(&snapshot.state)],
+        sections: [chunks(&snapshot.conf), Vec::new(), Vec::new(), Vec::new(), chunks(&snapshot.state)],
     };
     image.write(disk)
 }
@@ -172,7 +172,7 @@ pub(super) fn read_from(
     shard: ShardId,
     index: Index,
 ) -> Result<StoredShard, SnapshotError> {
-    let image = Image::read(disk, path.clone(), shard, index)?;
+    let image = SnapshotImage::read(disk, path.clone(), shard, index)?;
     let [conf, segments, keys, streams, _] = image.sections;
     let segments =
         decode_segments(&segments).ok_or_else(|| SnapshotError::Damaged { file: path, part: "segments".to_owned() })?;
@@ -191,28 +191,28 @@ pub(super) fn read_from(
 
 /// Reads and fully verifies a snapshot of the metadata group.
 pub fn read_metadata(disk: &dyn Disk, index: Index) -> Result<StoredMetadata, SnapshotError> {
-    let image = Image::read(disk, path(ShardId::METADATA, index), ShardId::METADATA, index)?;
+    let image = SnapshotImage::read(disk, path(ShardId::METADATA, index), ShardId::METADATA, index)?;
     let [conf, _, _, _, state] = image.sections;
     Ok(StoredMetadata { position: image.position, conf: conf.concat().into(), state: state.concat().into() })
 }
 
 /// Finds a shard's newest intact snapshot.
-pub fn latest(disk: &dyn Disk, shard: ShardId) -> Result<Latest<StoredShard>, SnapshotError> {
+pub fn latest(disk: &dyn Disk, shard: ShardId) -> Result<LatestSnapshot<StoredShard>, SnapshotError> {
     find_latest(disk, shard, |index| read(disk, shard, index))
 }
 
 /// Finds the metadata group's newest intact snapshot.
-pub fn latest_metadata(disk: &dyn Disk) -> Result<Latest<StoredMetadata>, SnapshotError> {
+pub fn latest_metadata(disk: &dyn Disk) -> Result<LatestSnapshot<StoredMetadata>, SnapshotError> {
     find_latest(disk, ShardId::METADATA, |index| read_metadata(disk, index))
 }
 
 /// Deletes a group's unfinished snapshots and those older than the registered one. Leased files are left for a later call.
 pub fn remove_older(disk: &dyn Disk, shard: ShardId, registered: Index) -> Result<(), SnapshotError> {
-    let folder = folder(shard);
-    for name in disk.list(&folder).map_err(failed("list", &folder))? {
+    let dir = shard_dir(shard);
+    for name in disk.list(&dir).map_err(failed("list", &dir))? {
         let unfinished = name.starts_with("snapshot-") && name.ends_with(".redb.tmp");
         if unfinished || index_of(&name).is_some_and(|index| index < registered) {
-            let path = format!("{folder}/{name}");
+            let path = format!("{dir}/{name}");
             remove_unless_leased(disk, &path).map_err(failed("remove", &path))?;
         }
     }
@@ -227,13 +227,13 @@ pub fn remove_replaced(
     shard: ShardId,
     replaced: &BTreeSet<(Offset, Offset)>,
 ) -> Result<usize, SnapshotError> {
-    let Latest { newest, damaged } = latest(disk, shard)?;
+    let LatestSnapshot { newest, damaged } = latest(disk, shard)?;
     let Some(stored) = newest.filter(|_| damaged.is_empty()) else { return Ok(replaced.len()) };
-    let named: BTreeSet<(Offset, Offset)> = stored.snapshot.segments.iter().map(SegmentMeta::offsets).collect();
+    let referenced: BTreeSet<(Offset, Offset)> = stored.snapshot.segments.iter().map(SegmentMeta::offsets).collect();
     let mut left = 0;
-    for (from, to) in replaced.difference(&named) {
-        let path = format!("{}/{}", folder(shard), segment_name(*from, *to));
-        match remove_if_there(disk, &path) {
+    for (from, to) in replaced.difference(&referenced) {
+        let path = format!("{}/{}", shard_dir(shard), segment_name(*from, *to));
+        match remove_if_exists(disk, &path) {
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => left += 1,
             outcome => outcome.map_err(failed("remove", &path))?,
         }
@@ -243,7 +243,7 @@ pub fn remove_replaced(
 
 /// Returns a snapshot's path, relative to the data directory.
 pub fn path(shard: ShardId, index: Index) -> String {
-    format!("{}/{}", folder(shard), name(index))
+    format!("{}/{}", shard_dir(shard), name(index))
 }
 
 /// Returns a snapshot's file name within its group's directory.
@@ -259,24 +259,24 @@ fn find_latest<T>(
     disk: &dyn Disk,
     shard: ShardId,
     read: impl Fn(Index) -> Result<T, SnapshotError>,
-) -> Result<Latest<T>, SnapshotError> {
-    let folder = folder(shard);
-    let names = disk.list(&folder).map_err(failed("list", &folder))?;
+) -> Result<LatestSnapshot<T>, SnapshotError> {
+    let dir = shard_dir(shard);
+    let names = disk.list(&dir).map_err(failed("list", &dir))?;
     let mut indexes: Vec<Index> = names.iter().filter_map(|name| index_of(name)).collect();
     indexes.sort_unstable();
     let mut damaged = Vec::new();
     for index in indexes.into_iter().rev() {
         match read(index) {
-            Ok(snapshot) => return Ok(Latest { newest: Some(snapshot), damaged }),
+            Ok(snapshot) => return Ok(LatestSnapshot { newest: Some(snapshot), damaged }),
             Err(error @ SnapshotError::Damaged { .. }) => damaged.push((index, error)),
             Err(error) => return Err(error),
         }
     }
-    Ok(Latest { newest: None, damaged })
+    Ok(LatestSnapshot { newest: None, damaged })
 }
 
 /// The stored form of a snapshot: its header fields and sections 1 to 5.
-struct Image {
+struct SnapshotImage {
     shard: ShardId,
     position: Position,
     first_offset: Offset,
@@ -285,11 +285,11 @@ struct Image {
     sections: [Vec<Bytes>; 5],
 }
 
-impl Image {
+impl SnapshotImage {
     fn write(&self, disk: &dyn Disk) -> Result<(), SnapshotError> {
-        let folder = folder(self.shard);
-        disk.make_folder(&folder).map_err(failed("create", &folder))?;
-        create_file(disk, &folder, &path(self.shard, self.position.index), |database| {
+        let dir = shard_dir(self.shard);
+        disk.create_dir(&dir).map_err(failed("create", &dir))?;
+        create_file(disk, &dir, &path(self.shard, self.position.index), |database| {
             let transaction = database.begin_write()?;
             {
                 let mut table = transaction.open_table(VALUES)?;
@@ -298,7 +298,7 @@ impl Image {
                     table.insert(key, [&sum.to_le_bytes(), value].concat().as_slice())?;
                     Ok(())
                 };
-                put(0, &self.head())?;
+                put(0, &self.header())?;
                 for (section, values) in (1_u64..).zip(&self.sections) {
                     for (number, value) in (0_u64..).zip(values) {
                         put(section << 32 | number, value)?;
@@ -310,20 +310,20 @@ impl Image {
         })
     }
 
-    fn head(&self) -> Vec<u8> {
-        let mut head = Vec::with_capacity(HEAD_BYTES);
-        head.push(VERSION);
-        head.extend_from_slice(&self.shard.0.to_le_bytes());
+    fn header(&self) -> Vec<u8> {
+        let mut header = Vec::with_capacity(HEADER_BYTES);
+        header.push(VERSION);
+        header.extend_from_slice(&self.shard.0.to_le_bytes());
         for number in [self.position.index.0, self.position.term.0, self.next_offset.0, self.time] {
-            head.extend_from_slice(&number.to_le_bytes());
+            header.extend_from_slice(&number.to_le_bytes());
         }
         for section in &self.sections {
             let values = u32::try_from(section.len()).expect("a snapshot has far fewer than 2^32 values of 60 KiB");
-            head.extend_from_slice(&values.to_le_bytes());
+            header.extend_from_slice(&values.to_le_bytes());
         }
-        head.extend_from_slice(&self.first_offset.0.to_le_bytes());
-        assert_eq!(head.len(), HEAD_BYTES, "a snapshot header of another size could not be read back");
-        head
+        header.extend_from_slice(&self.first_offset.0.to_le_bytes());
+        assert_eq!(header.len(), HEADER_BYTES, "a snapshot header of another size could not be read back");
+        header
     }
 
     fn sum(&self, key: u64, value: &[u8]) -> u64 {
@@ -341,8 +341,8 @@ impl Image {
         let damaged = |part: String| SnapshotError::Damaged { file: path.clone(), part };
         match read {
             Ok(Ok(Ok(image))) => Ok(image),
-            Ok(Ok(Err(Fault::Version(found)))) => Err(SnapshotError::Version { file: path, found }),
-            Ok(Ok(Err(Fault::Value(key)))) => {
+            Ok(Ok(Err(SnapshotFault::Version(found)))) => Err(SnapshotError::Version { file: path, found }),
+            Ok(Ok(Err(SnapshotFault::Value(key)))) => {
                 Err(damaged(format!("value {} of section {}", key & 0xffff_ffff, key >> 32)))
             }
             Ok(Err(error)) => Err(damaged(error.to_string())),
@@ -350,24 +350,24 @@ impl Image {
         }
     }
 
-    fn read_values(database: &Database, shard: ShardId, index: Index) -> Result<Result<Self, Fault>, redb::Error> {
+    fn read_values(database: &Database, shard: ShardId, index: Index) -> Result<Result<Self, SnapshotFault>, redb::Error> {
         let table = database.begin_read()?.open_table(VALUES)?;
-        let value = |key: u64| -> Result<Result<Bytes, Fault>, redb::Error> {
+        let value = |key: u64| -> Result<Result<Bytes, SnapshotFault>, redb::Error> {
             let stored = table.get(key)?;
             let stored = stored.as_ref().map_or(&[][..], |stored| stored.value());
-            Ok(verified(stored, |value| value_sum(shard, index, key, value)).ok_or(Fault::Value(key)))
+            Ok(verified(stored, |value| value_sum(shard, index, key, value)).ok_or(SnapshotFault::Value(key)))
         };
-        let head = match value(0)? {
-            Ok(head) => head,
+        let header = match value(0)? {
+            Ok(header) => header,
             Err(fault) => return Ok(Err(fault)),
         };
-        let Some((mut image, counts)) = Self::from_head(&head) else {
-            let found = head.first().copied().unwrap_or_default();
+        let Some((mut image, counts)) = Self::from_header(&header) else {
+            let found = header.first().copied().unwrap_or_default();
             let known = [VERSION_1, VERSION].contains(&found);
-            return Ok(Err(if known { Fault::Value(0) } else { Fault::Version(found) }));
+            return Ok(Err(if known { SnapshotFault::Value(0) } else { SnapshotFault::Version(found) }));
         };
         if (image.shard, image.position.index) != (shard, index) {
-            return Ok(Err(Fault::Value(0)));
+            return Ok(Err(SnapshotFault::Value(0)));
         }
         for ((section, values), count) in (1_u64..).zip(&mut image.sections).zip(counts) {
             for number in 0..u64::from(count) {
@@ -380,16 +380,16 @@ impl Image {
         Ok(Ok(image))
     }
 
-    fn from_head(head: &[u8]) -> Option<(Self, [u32; 5])> {
-        let first_offset = match (head.first(), head.len()) {
-            (Some(&VERSION), HEAD_BYTES) => Offset(u64::from_le_bytes(field(head, HEAD_BYTES_1))),
-            (Some(&VERSION_1), HEAD_BYTES_1) => Offset(0),
+    fn from_header(header: &[u8]) -> Option<(Self, [u32; 5])> {
+        let first_offset = match (header.first(), header.len()) {
+            (Some(&VERSION), HEADER_BYTES) => Offset(u64::from_le_bytes(field(header, HEADER_BYTES_V1))),
+            (Some(&VERSION_1), HEADER_BYTES_V1) => Offset(0),
             _ => return None,
         };
-        let number = |at: usize| u64::from_le_bytes(field(head, 5 + at * 8));
-        let counts = std::array::from_fn(|section| u32::from_le_bytes(field(head, 37 + section * 4)));
+        let number = |at: usize| u64::from_le_bytes(field(header, 5 + at * 8));
+        let counts = std::array::from_fn(|section| u32::from_le_bytes(field(header, 37 + section * 4)));
         let image = Self {
-            shard: ShardId(u32::from_le_bytes(field(head, 1))),
+            shard: ShardId(u32::from_le_bytes(field(header, 1))),
             position: Position { index: Index(number(0)), term: Term(number(1)) },
             first_offset,
             next_offset: Offset(number(2)),
@@ -400,7 +400,7 @@ impl Image {
     }
 }
 
-enum Fault {
+enum SnapshotFault {
     Value(u64),
     Version(u8),
 }
@@ -408,19 +408,19 @@ enum Fault {
 /// Atomically creates a redb file: fills it under a temporary name, syncs it, renames it and syncs its directory.
 pub(super) fn create_file(
     disk: &dyn Disk,
-    folder: &str,
+    dir: &str,
     path: &str,
     fill: impl FnOnce(&Database) -> Result<(), redb::Error>,
 ) -> Result<(), SnapshotError> {
     let temporary = format!("{path}.tmp");
-    remove_if_there(disk, &temporary).map_err(failed("remove", &temporary))?;
+    remove_if_exists(disk, &temporary).map_err(failed("remove", &temporary))?;
     let file = disk.open(&temporary, OpenMode::CreateNew).map_err(failed("create", &temporary))?;
     let database = database_on(file.clone(), &temporary)?;
-    fill(&database).map_err(refused("write", &temporary))?;
+    fill(&database).map_err(redb_error("write", &temporary))?;
     drop(database);
     file.sync().map_err(failed("sync", &temporary))?;
     disk.rename(&temporary, path).map_err(failed("rename", &temporary))?;
-    disk.sync_folder(folder).map_err(failed("sync", folder))
+    disk.sync_dir(dir).map_err(failed("sync", dir))
 }
 
 /// Opens a file as a writable redb database, initializing it if it is empty.
@@ -428,7 +428,7 @@ pub(super) fn database_on(file: Arc<dyn DiskFile>, path: &str) -> Result<Databas
     redb::Builder::new()
         .set_cache_size(REDB_CACHE_BYTES)
         .create_with_backend(DiskBackend(file))
-        .map_err(|error| refused("open", path)(error.into()))
+        .map_err(|error| redb_error("open", path)(error.into()))
 }
 
 /// Strips the checksum from a stored value. Returns `None` if it does not match.
@@ -450,18 +450,18 @@ pub(super) fn failed<'a>(action: &'static str, file: &'a str) -> impl FnOnce(io:
     move |source| SnapshotError::Io { action, file: file.to_owned(), source }
 }
 
-pub(super) fn refused<'a>(action: &'static str, file: &'a str) -> impl FnOnce(redb::Error) -> SnapshotError + 'a {
+pub(super) fn redb_error<'a>(action: &'static str, file: &'a str) -> impl FnOnce(redb::Error) -> SnapshotError + 'a {
     move |source| SnapshotError::Redb { action, file: file.to_owned(), source: Box::new(source) }
 }
 
-fn pieces(bytes: &[u8]) -> Vec<Bytes> {
+fn chunks(bytes: &[u8]) -> Vec<Bytes> {
     bytes.chunks(SNAPSHOT_VALUE_BYTES_MAX).map(Bytes::copy_from_slice).collect()
 }
 
 fn encode_segments(segments: &[SegmentMeta]) -> Vec<Bytes> {
-    let encode = |piece: &[SegmentMeta]| {
-        let mut out = Vec::with_capacity(piece.len() * SEGMENT_BYTES);
-        for meta in piece {
+    let encode = |chunk: &[SegmentMeta]| {
+        let mut out = Vec::with_capacity(chunk.len() * SEGMENT_BYTES);
+        for meta in chunk {
             for number in [meta.from.0, meta.to.0, meta.bytes] {
                 out.extend_from_slice(&number.to_le_bytes());
             }
@@ -471,16 +471,16 @@ fn encode_segments(segments: &[SegmentMeta]) -> Vec<Bytes> {
             out.extend_from_slice(&meta.max_timestamp.to_le_bytes());
             out.extend_from_slice(&meta.raw_bytes.to_le_bytes());
         }
-        assert_eq!(out.len(), piece.len() * SEGMENT_BYTES, "a segment entry of another size could not be read back");
+        assert_eq!(out.len(), chunk.len() * SEGMENT_BYTES, "a segment entry of another size could not be read back");
         out.into()
     };
     segments.chunks(SNAPSHOT_VALUE_BYTES_MAX / SEGMENT_BYTES).map(encode).collect()
 }
 
-fn decode_segments(pieces: &[Bytes]) -> Option<Vec<SegmentMeta>> {
+fn decode_segments(chunks: &[Bytes]) -> Option<Vec<SegmentMeta>> {
     let mut segments = Vec::new();
-    for piece in pieces {
-        let stored = piece.chunks_exact(SEGMENT_BYTES);
+    for chunk in chunks {
+        let stored = chunk.chunks_exact(SEGMENT_BYTES);
         if !stored.remainder().is_empty() {
             return None;
         }
@@ -514,7 +514,7 @@ mod tests {
 
     const SHARD: ShardId = ShardId(2);
 
-    fn snapshot(index: u64, pieces: usize) -> ShardSnapshot {
+    fn snapshot(index: u64, chunks: usize) -> ShardSnapshot {
         let meta = |at: u64| SegmentMeta {
             from: Offset(at * 10),
             to: Offset(at * 10 + 9),
@@ -532,7 +532,7 @@ mod tests {
             next_offset: Offset(8_000),
             time: 99,
             segments: (0..800).map(meta).collect(),
-            keys: vec![Bytes::from(vec![7; SNAPSHOT_VALUE_BYTES_MAX]); pieces],
+            keys: vec![Bytes::from(vec![7; SNAPSHOT_VALUE_BYTES_MAX]); chunks],
             streams: vec![Bytes::from_static(b"streams")],
         }
     }
@@ -578,9 +578,9 @@ mod tests {
         write(&disk, &written, b"conf").unwrap();
         let values = values(&disk, &path(SHARD, Index(5)));
         let hex = |key| values[&key].iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-        let head = "02 02000000 0500000000000000 0300000000000000 401f000000000000 6300000000000000 \
+        let header = "02 02000000 0500000000000000 0300000000000000 401f000000000000 6300000000000000 \
                     01000000 01000000 01000000 01000000 00000000 0a00000000000000";
-        assert_eq!(hex((0, 0)), head.replace(' ', ""));
+        assert_eq!(hex((0, 0)), header.replace(' ', ""));
         assert_eq!(values[&(1, 0)], b"conf");
         let segment = "0a00000000000000 1300000000000000 0500000000000000 feffffffffffffffffffffffffffffff \
                        03000000000000000000000000000000 ffffffffffffffff 0100000000000000 0100000000000000";
@@ -598,11 +598,11 @@ mod tests {
         let database = database_on(disk.open(&path, OpenMode::ReadWrite).unwrap(), &path).unwrap();
         let transaction = database.begin_write().unwrap();
         let mut table = transaction.open_table(VALUES).unwrap();
-        let mut head = table.get(0).unwrap().unwrap().value()[SUM_BYTES..].to_vec();
-        head[0] = VERSION_1;
-        head.truncate(HEAD_BYTES_1);
-        let sum = value_sum(SHARD, index, 0, &head).to_le_bytes();
-        table.insert(0, [&sum[..], &head].concat().as_slice()).unwrap();
+        let mut header = table.get(0).unwrap().unwrap().value()[SUM_BYTES..].to_vec();
+        header[0] = VERSION_1;
+        header.truncate(HEADER_BYTES_V1);
+        let sum = value_sum(SHARD, index, 0, &header).to_le_bytes();
+        table.insert(0, [&sum[..], &header].concat().as_slice()).unwrap();
         drop(table);
         transaction.commit().unwrap();
         drop(database);

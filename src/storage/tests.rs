@@ -18,18 +18,18 @@ enum Step {
     /// Seals `records` records, with a power loss after `power` disk operations.
     Seal { records: u64, power: u64 },
     /// Crashes the process or the whole host.
-    Stop { machine: bool },
+    Stop { host: bool },
 }
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         4 => (1..40_u64, 1..120_u64).prop_map(|(records, power)| Step::Seal { records, power }),
-        1 => any::<bool>().prop_map(|machine| Step::Stop { machine }),
+        1 => any::<bool>().prop_map(|host| Step::Stop { host }),
     ]
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Stopped {
+enum SealError {
     #[error(transparent)]
     Segment(#[from] SegmentError),
     #[error(transparent)]
@@ -48,7 +48,7 @@ fn sealed(before: &ShardSnapshot, meta: SegmentMeta) -> ShardSnapshot {
 }
 
 /// Performs a seal like the sealer and snapshotter do: writes the segment, writes the snapshot, then deletes older snapshots.
-fn seal(disk: &LossyDisk, before: &ShardSnapshot, records: u64) -> Result<ShardSnapshot, Stopped> {
+fn seal(disk: &LossyDisk, before: &ShardSnapshot, records: u64) -> Result<ShardSnapshot, SealError> {
     let from = before.next_offset;
     let mut writer = SegmentWriter::create(disk, SHARD, from)?;
     for (at, offset) in (from.0..from.0 + records).enumerate().step_by(7) {
@@ -70,10 +70,10 @@ fn seal(disk: &LossyDisk, before: &ShardSnapshot, records: u64) -> Result<ShardS
     Ok(after)
 }
 
-fn restore(disk: &LossyDisk) -> Result<ShardSnapshot, Stopped> {
+fn restore(disk: &LossyDisk) -> Result<ShardSnapshot, SealError> {
     let latest = snapshot::latest(disk, SHARD)?;
     assert!(latest.damaged.is_empty(), "{:?}", latest.damaged);
-    let snapshot = latest.newest.map_or_else(blank, |stored| stored.snapshot);
+    let snapshot = latest.newest.map_or_else(empty_snapshot, |stored| stored.snapshot);
     remove_unregistered(disk, SHARD, &snapshot.segments)?;
     for meta in &snapshot.segments {
         Segment::open(disk, SHARD, meta)?.verify()?;
@@ -81,7 +81,7 @@ fn restore(disk: &LossyDisk) -> Result<ShardSnapshot, Stopped> {
     Ok(snapshot)
 }
 
-fn blank() -> ShardSnapshot {
+fn empty_snapshot() -> ShardSnapshot {
     ShardSnapshot {
         shard: SHARD,
         position: Position::default(),
@@ -100,7 +100,7 @@ proptest! {
     #[test]
     fn recovery_finds_the_registered_state_or_one_more_seal(seed: u64, steps in prop::collection::vec(step(), 1..12)) {
         let disk = LossyDisk::new(seed);
-        let mut registered = blank();
+        let mut registered = empty_snapshot();
         for step in steps {
             match step {
                 Step::Seal { records, power } => {
@@ -111,8 +111,8 @@ proptest! {
                     }
                     disk.crash();
                 }
-                Step::Stop { machine: true } => disk.crash(),
-                Step::Stop { machine: false } => disk.kill(),
+                Step::Stop { host: true } => disk.crash(),
+                Step::Stop { host: false } => disk.kill(),
             }
             let found = restore(&disk).unwrap();
             let more = found.segments.len() - registered.segments.len();

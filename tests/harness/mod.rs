@@ -18,12 +18,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use hyper::Method;
-use millpond_actors::testbed::local::{LocalCluster, LocalNode, Plan, wait_ready};
-use millpond_actors::testbed::observe::{self, ObserveError, ShardView, Source};
+use millpond_actors::testbed::local::{LocalCluster, LocalNode, LocalClusterSpec, wait_ready};
+use millpond_actors::testbed::observe::{self, ObserveError, ShardView, ReadSource};
 use millpond_api::nodes::{ClusterReport, MemberReport, NodeReport};
 use millpond_api::tree::{ActorReport, TreeReport};
-use millpond_client::http::{Answer, Client, Pusher, StreamBody, encode};
-use millpond_client::input::Generator;
+use millpond_client::http::{HttpResponse, Client, Pusher, StreamBody, encode};
+use millpond_client::input::LineGenerator;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -31,21 +31,21 @@ use tokio::time::{Instant, sleep};
 /// The binary under test.
 pub const MILLPOND: &str = env!("CARGO_BIN_EXE_millpond");
 /// A generous timeout for steps that should take a second or two, because the host may be busy.
-pub const SOON: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of one producer attempt. It is shorter than the time for which tests freeze a node.
-const ATTEMPT: Duration = Duration::from_secs(3);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for the grace period plus the transfers of all shards, on a busy host.
-pub const REHOMED_WITHIN: Duration = Duration::from_secs(120);
+pub const REHOME_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a producer retries one request.
-const PATIENCE: Duration = Duration::from_secs(90);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A cluster of real processes in a temporary directory.
-pub struct World {
+pub struct TestCluster {
     pub cluster: LocalCluster,
     /// The client for the test's own requests.
     pub client: Client,
     /// Holds all files of the cluster, and is deleted on drop.
-    pub folder: TempDir,
+    pub dir: TempDir,
 }
 
 /// Returns the root directory of the repository.
@@ -76,7 +76,7 @@ pub async fn wait_until<F: Future<Output = Result<T, String>>, T>(
     }
 }
 
-impl World {
+impl TestCluster {
     /// Writes the configuration of a cluster without starting it.
     pub fn prepare(nodes: u64, settings: &str) -> Self {
         Self::prepare_with(nodes, settings, "")
@@ -90,26 +90,26 @@ impl World {
     /// Like [`Self::prepare_with`], but with a given number of shards.
     pub fn prepare_shards(nodes: u64, shards: u32, settings: &str, cluster_settings: &str) -> Self {
         let (settings, cluster_settings) = (settings.to_owned(), cluster_settings.to_owned());
-        let plan = Plan { nodes, shards, settings, cluster_settings, ..Plan::three(MILLPOND.into(), "".into()) };
-        Self::of(plan)
+        let plan = LocalClusterSpec { nodes, shards, settings, cluster_settings, ..LocalClusterSpec::three(MILLPOND.into(), "".into()) };
+        Self::from_spec(plan)
     }
 
     /// Prepares a cluster that requires TLS and authentication, without starting it. The test's client is an admin.
-    pub fn secure(nodes: u64) -> Self {
-        Self::of(Plan { nodes, secure: true, ..Plan::three(MILLPOND.into(), "".into()) })
+    pub fn prepare_secure(nodes: u64) -> Self {
+        Self::from_spec(LocalClusterSpec { nodes, secure: true, ..LocalClusterSpec::three(MILLPOND.into(), "".into()) })
     }
 
-    pub fn of(plan: Plan) -> Self {
+    pub fn from_spec(plan: LocalClusterSpec) -> Self {
         slots::acquire();
-        let folder = tempfile::tempdir().unwrap();
-        let cluster = LocalCluster::prepare(&Plan { folder: folder.path().to_owned(), ..plan }).unwrap();
-        let client = Client::with(Duration::from_secs(15), cluster.credentials().unwrap());
-        Self { cluster, client, folder }
+        let dir = tempfile::tempdir().unwrap();
+        let cluster = LocalCluster::prepare(&LocalClusterSpec { dir: dir.path().to_owned(), ..plan }).unwrap();
+        let client = Client::with_credentials(Duration::from_secs(15), cluster.credentials().unwrap());
+        Self { cluster, client, dir }
     }
 
     /// Writes the configuration of an extra node that lists all the others, and returns its ID. The node is neither started nor added to
     /// the cluster.
-    pub fn newcomer(&mut self) -> u64 {
+    pub fn prepare_extra_node(&mut self) -> u64 {
         self.cluster.add_node().unwrap()
     }
 
@@ -127,14 +127,14 @@ impl World {
 
     /// Starts the nodes that are not running, and waits until all are ready.
     pub async fn start_all(&mut self) {
-        self.cluster.start_all(&self.client, SOON).await.unwrap_or_else(|error| panic!("{error}"));
+        self.cluster.start_all(&self.client, WAIT_TIMEOUT).await.unwrap_or_else(|error| panic!("{error}"));
     }
 
     /// Starts one node, and waits until it is ready.
     pub async fn start_node(&mut self, id: u64) {
         let node = self.cluster.node(id);
         node.start().unwrap();
-        wait_ready(node, &self.client, SOON).await.unwrap_or_else(|error| panic!("{error}"));
+        wait_ready(node, &self.client, WAIT_TIMEOUT).await.unwrap_or_else(|error| panic!("{error}"));
     }
 
     pub fn url(&self, id: u64) -> String {
@@ -142,19 +142,19 @@ impl World {
     }
 
     /// Returns the URLs of the running nodes.
-    pub fn running(&self) -> Vec<String> {
+    pub fn running_urls(&self) -> Vec<String> {
         self.cluster.nodes.iter().filter(|node| node.is_running()).map(|node| node.url.clone()).collect()
     }
 
-    pub async fn get(&self, id: u64, path: &str) -> Answer {
+    pub async fn get(&self, id: u64, path: &str) -> HttpResponse {
         self.client.get(&format!("{}{path}", self.url(id))).await.unwrap_or_else(|error| panic!("{error}"))
     }
 
-    pub async fn post(&self, id: u64, path: &str, content_type: &str, body: impl Into<Bytes>) -> Answer {
+    pub async fn post(&self, id: u64, path: &str, content_type: &str, body: impl Into<Bytes>) -> HttpResponse {
         self.post_with(id, path, &[("content-type", content_type)], body).await
     }
 
-    pub async fn post_with(&self, id: u64, path: &str, headers: &[(&str, &str)], body: impl Into<Bytes>) -> Answer {
+    pub async fn post_with(&self, id: u64, path: &str, headers: &[(&str, &str)], body: impl Into<Bytes>) -> HttpResponse {
         let url = format!("{}{path}", self.url(id));
         self.client.request(Method::POST, &url, headers, body.into()).await.unwrap_or_else(|error| panic!("{error}"))
     }
@@ -167,53 +167,53 @@ impl World {
     /// Runs a command that must succeed, and returns its stdout.
     pub async fn run(&self, arguments: &[&str]) -> String {
         let output = self.command(arguments).await;
-        let (told, said) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        assert!(output.status.success(), "millpond {}: {}: {told}{said}", arguments.join(" "), output.status);
-        told.into_owned()
+        let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        assert!(output.status.success(), "millpond {}: {}: {stdout}{stderr}", arguments.join(" "), output.status);
+        stdout.into_owned()
     }
 
     /// Runs a command that must exit with code 1, and returns its stderr.
-    pub async fn run_in_vain(&self, arguments: &[&str]) -> String {
+    pub async fn run_failing(&self, arguments: &[&str]) -> String {
         let output = self.command(arguments).await;
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(output.status.code(), Some(1), "millpond {}: {said}", arguments.join(" "));
-        said
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!(output.status.code(), Some(1), "millpond {}: {stderr}", arguments.join(" "));
+        stderr
     }
 
     /// Returns a node's report about itself.
-    pub async fn who(&self, id: u64) -> Result<NodeReport, String> {
-        self.look(id, "/api/v1/node").await
+    pub async fn node_report(&self, id: u64) -> Result<NodeReport, String> {
+        self.get_json(id, "/api/v1/node").await
     }
 
     /// Returns a node's view of the cluster.
     pub async fn members(&self, id: u64) -> Result<ClusterReport, String> {
-        self.look(id, "/api/v1/nodes").await
+        self.get_json(id, "/api/v1/nodes").await
     }
 
-    /// Returns node `id` as seen by node `ask`.
-    pub async fn member(&self, ask: u64, id: u64) -> Result<MemberReport, String> {
-        let cluster = self.members(ask).await?;
+    /// Returns node `id` as seen by node `via`.
+    pub async fn member(&self, via: u64, id: u64) -> Result<MemberReport, String> {
+        let cluster = self.members(via).await?;
         let found = cluster.nodes.into_iter().find(|member| member.node.0 == id);
-        found.ok_or_else(|| format!("node {ask} does not list node {id}"))
+        found.ok_or_else(|| format!("node {via} does not list node {id}"))
     }
 
-    async fn look<T: serde::de::DeserializeOwned>(&self, id: u64, path: &str) -> Result<T, String> {
+    async fn get_json<T: serde::de::DeserializeOwned>(&self, id: u64, path: &str) -> Result<T, String> {
         let url = format!("{}{path}", self.url(id));
         let answer = self.client.get(&url).await.map_err(|error| error.to_string())?;
         serde_json::from_slice(&answer.body).map_err(|error| format!("{url}: {error}: {}", answer.text()))
     }
 
-    /// Waits until every shard has `copies` replicas, all on the nodes in `on`, and no move is in progress.
-    pub async fn all_homed(&self, ask: u64, copies: usize, on: &BTreeSet<u64>) {
-        wait_until("every shard has its replicas on the expected nodes", REHOMED_WITHIN, || async {
-            let shards = observe::shards(&self.client, &self.url(ask)).await.map_err(|error| error.to_string())?;
-            let homes = |view: &ShardView| view.replicas.iter().map(|replica| replica.node).collect();
+    /// Waits until every shard has `replication_factor` replicas, all on the nodes in `on`, and no move is in progress.
+    pub async fn wait_for_placement(&self, via: u64, replication_factor: usize, on: &BTreeSet<u64>) {
+        wait_until("every shard has its replicas on the expected nodes", REHOME_TIMEOUT, || async {
+            let shards = observe::shards(&self.client, &self.url(via)).await.map_err(|error| error.to_string())?;
+            let replica_nodes = |view: &ShardView| view.replicas.iter().map(|replica| replica.node).collect();
             let wrong: Vec<(u32, BTreeSet<u64>)> = shards
                 .iter()
-                .map(|view| (view.shard, homes(view)))
-                .filter(|(_, homes): &(u32, BTreeSet<u64>)| homes.len() != copies || !homes.is_subset(on))
+                .map(|view| (view.shard, replica_nodes(view)))
+                .filter(|(_, replica_nodes): &(u32, BTreeSet<u64>)| replica_nodes.len() != replication_factor || !replica_nodes.is_subset(on))
                 .collect();
-            let moves = self.members(ask).await?.moves;
+            let moves = self.members(via).await?.moves;
             let done = !shards.is_empty() && wrong.is_empty() && moves.is_empty();
             if done { Ok(()) } else { Err(format!("shards {wrong:?}; moves {moves:?}")) }
         })
@@ -221,10 +221,10 @@ impl World {
     }
 
     /// Waits until every shard has a running leader, and returns the shards as a running node sees them.
-    pub async fn led_shards(&self) -> Vec<ShardView> {
-        let url = self.running().remove(0);
+    pub async fn wait_for_leaders(&self) -> Vec<ShardView> {
+        let url = self.running_urls().remove(0);
         let running: BTreeSet<u64> = self.cluster.nodes.iter().filter(|n| n.is_running()).map(|n| n.id).collect();
-        wait_until("every shard has a leader", SOON, || async {
+        wait_until("every shard has a leader", WAIT_TIMEOUT, || async {
             let shards = observe::shards(&self.client, &url).await.map_err(|error| error.to_string())?;
             let led = |shard: &ShardView| shard.leader.is_some_and(|leader| running.contains(&leader));
             let without: Vec<u32> = shards.iter().filter(|shard| !led(shard)).map(|shard| shard.shard).collect();
@@ -247,7 +247,7 @@ impl World {
     }
 
     /// Returns the lines of a shard, read through node `id`.
-    pub async fn shard_lines(&self, id: u64, shard: u32, source: Source) -> Result<Vec<String>, ObserveError> {
+    pub async fn shard_lines(&self, id: u64, shard: u32, source: ReadSource) -> Result<Vec<String>, ObserveError> {
         let mut lines = Vec::new();
         observe::read_shard(&self.client, &self.url(id), shard, 0, source, |record| {
             lines.push(record.line.into_owned());
@@ -258,18 +258,18 @@ impl World {
 
     /// Returns the lines that a shard's leader has. Retries, because an election may be in progress.
     pub async fn leader_lines(&self, id: u64, shard: u32) -> Vec<String> {
-        let read = || async { self.shard_lines(id, shard, Source::Leader).await.map_err(|error| error.to_string()) };
-        wait_until("the leader responds", SOON, read).await
+        let read = || async { self.shard_lines(id, shard, ReadSource::Leader).await.map_err(|error| error.to_string()) };
+        wait_until("the leader responds", WAIT_TIMEOUT, read).await
     }
 }
 
 /// Returns random text with six bits of entropy per character. It has no digits, so no word looks like an ID: debug builds would otherwise
 /// spend most of their time on the ID filters.
-fn noise(draw: &mut Generator, bytes: usize) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz.,:;-_+/()[]";
+fn noise(rng: &mut LineGenerator, bytes: usize) -> String {
+    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz.,:;-_+/()[]";
     (0..bytes.div_ceil(8))
-        .flat_map(|_| draw.draw().to_le_bytes())
-        .map(|byte| char::from(LETTERS[usize::from(byte) % LETTERS.len()]))
+        .flat_map(|_| rng.next_u64().to_le_bytes())
+        .map(|byte| char::from(ALPHABET[usize::from(byte) % ALPHABET.len()]))
         .collect()
 }
 
@@ -296,9 +296,9 @@ pub struct Load {
     pub pause: Duration,
     /// The interval between the starts of a producer's requests, which makes the load independent of the host's speed. Missed ticks are
     /// caught up. If zero, `pause` is used instead.
-    pub every: Duration,
+    pub interval: Duration,
     /// Whether lines are random, so that they do not compress well.
-    pub noise: bool,
+    pub random_lines: bool,
 }
 
 impl Load {
@@ -309,36 +309,36 @@ impl Load {
             records: 10,
             line_bytes: 120,
             pause: Duration::from_millis(40),
-            every: Duration::ZERO,
-            noise: false,
+            interval: Duration::ZERO,
+            random_lines: false,
         }
     }
 
     /// A fixed rate of a few requests per producer and second. A busy host can sustain it during transfers, and it is quick to read back.
-    pub fn even() -> Self {
-        let every = Duration::from_millis(250);
-        Self { producers: 16, records: 8, line_bytes: 400, pause: Duration::ZERO, every, noise: true }
+    pub fn fixed_rate() -> Self {
+        let interval = Duration::from_millis(250);
+        Self { producers: 16, records: 8, line_bytes: 400, pause: Duration::ZERO, interval, random_lines: true }
     }
 
     /// A heavy load of large lines that do not compress well.
     pub fn bulk() -> Self {
-        Self { producers: 16, records: 64, line_bytes: 4_000, noise: true, ..Self::even() }
+        Self { producers: 16, records: 64, line_bytes: 4_000, random_lines: true, ..Self::fixed_rate() }
     }
 
     /// A fixed rate of about 4 MB/s.
     pub fn steady() -> Self {
-        let every = Duration::from_millis(500);
-        Self { producers: 16, records: 128, line_bytes: 1_000, pause: Duration::ZERO, every, noise: false }
+        let interval = Duration::from_millis(500);
+        Self { producers: 16, records: 128, line_bytes: 1_000, pause: Duration::ZERO, interval, random_lines: false }
     }
 }
 
 /// Repeatedly runs CLI commands, and collects their output about replica moves.
-pub struct Watch {
+pub struct MoveWatcher {
     stop: Arc<AtomicBool>,
     task: JoinHandle<BTreeSet<String>>,
 }
 
-impl Watch {
+impl MoveWatcher {
     pub fn start(nodes: Vec<String>) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let task = tokio::spawn(watch(nodes, Arc::clone(&stop)));
@@ -370,10 +370,10 @@ async fn watch(nodes: Vec<String>, stop: Arc<AtomicBool>) -> BTreeSet<String> {
 }
 
 #[derive(Debug, Default)]
-struct Progress {
+struct ProducerProgress {
     acknowledged: AtomicU64,
     sent: AtomicU64,
-    /// The most attempts that a request needed since the last call of [`Producers::worst`].
+    /// The most attempts that a request needed since the last call of [`Producers::take_worst`].
     attempts: AtomicU64,
     /// The highest latency in the same period, in milliseconds from first attempt to acknowledgement.
     slowest: AtomicU64,
@@ -381,29 +381,29 @@ struct Progress {
 
 /// The worst attempt count and latency among the requests of a period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Worst {
+pub struct WorstRequest {
     pub attempts: u64,
     /// The time from first attempt to acknowledgement.
     pub took: Duration,
 }
 
-impl Produced {
+impl ProducerTotals {
     /// Returns the bounds for a backup that started at these acknowledged counts. It must contain those records, and may contain any that
     /// were sent.
-    pub fn by_then(&self, acknowledged: Vec<u64>) -> Self {
+    pub fn with_acknowledged(&self, acknowledged: Vec<u64>) -> Self {
         Self { acknowledged, sent: self.sent.clone() }
     }
 }
 
 /// Running producers. Each sends one request at a time, and retries it until it is acknowledged.
 pub struct Producers {
-    progress: Vec<Arc<Progress>>,
+    progress: Vec<Arc<ProducerProgress>>,
     stop: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<Result<(), String>>>,
 }
 
 /// The numbers of acknowledged and sent records, per producer.
-pub struct Produced {
+pub struct ProducerTotals {
     acknowledged: Vec<u64>,
     sent: Vec<u64>,
 }
@@ -411,18 +411,18 @@ pub struct Produced {
 impl Producers {
     /// Starts producers that write to all nodes of a cluster.
     pub fn start(cluster: &LocalCluster, load: Load) -> Self {
-        let nothing = Produced { acknowledged: vec![0; load.producers], sent: vec![0; load.producers] };
-        Self::resume(cluster, load, Client::with(ATTEMPT, cluster.credentials().unwrap()), &nothing)
+        let nothing = ProducerTotals { acknowledged: vec![0; load.producers], sent: vec![0; load.producers] };
+        Self::resume(cluster, load, Client::with_credentials(ATTEMPT_TIMEOUT, cluster.credentials().unwrap()), &nothing)
     }
 
     /// Starts producers that use `client` and continue after the records acknowledged in `before`.
-    pub fn resume(cluster: &LocalCluster, load: Load, client: Client, before: &Produced) -> Self {
+    pub fn resume(cluster: &LocalCluster, load: Load, client: Client, before: &ProducerTotals) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let from =
-            |count: &u64| Progress { acknowledged: (*count).into(), sent: (*count).into(), ..Progress::default() };
-        let progress: Vec<Arc<Progress>> = before.acknowledged.iter().map(from).map(Arc::new).collect();
-        let spawn = |(at, progress): (usize, &Arc<Progress>)| {
-            let pusher = Pusher::new(client.clone(), cluster.urls(), at, PATIENCE);
+            |count: &u64| ProducerProgress { acknowledged: (*count).into(), sent: (*count).into(), ..ProducerProgress::default() };
+        let progress: Vec<Arc<ProducerProgress>> = before.acknowledged.iter().map(from).map(Arc::new).collect();
+        let spawn = |(at, progress): (usize, &Arc<ProducerProgress>)| {
+            let pusher = Pusher::new(client.clone(), cluster.urls(), at, RETRY_TIMEOUT);
             tokio::spawn(produce(at, pusher, load, Arc::clone(progress), Arc::clone(&stop)))
         };
         let tasks = progress.iter().enumerate().map(spawn).collect();
@@ -435,16 +435,16 @@ impl Producers {
     }
 
     /// Returns the worst of the requests acknowledged since the previous call.
-    pub fn worst(&self) -> Worst {
-        let most = |of: fn(&Progress) -> &AtomicU64| {
+    pub fn take_worst(&self) -> WorstRequest {
+        let most = |of: fn(&ProducerProgress) -> &AtomicU64| {
             self.progress.iter().map(|progress| of(progress).swap(0, Ordering::SeqCst)).max().unwrap_or(0)
         };
         let took = Duration::from_millis(most(|progress| &progress.slowest));
-        Worst { attempts: most(|progress| &progress.attempts), took }
+        WorstRequest { attempts: most(|progress| &progress.attempts), took }
     }
 
     /// Waits until every producer gets an acknowledgement for a request that it started after this call.
-    pub async fn all_progress(&self, within: Duration) {
+    pub async fn wait_for_progress(&self, within: Duration) {
         // Wait for two acknowledgements, because the request in flight may have been stored before this call.
         for _ in 0..2 {
             let before = self.acknowledged();
@@ -461,15 +461,15 @@ impl Producers {
     }
 
     /// Stops the producers after their current requests.
-    pub async fn stop(self) -> Produced {
+    pub async fn stop(self) -> ProducerTotals {
         self.stop.store(true, Ordering::SeqCst);
         for task in self.tasks {
             task.await.unwrap().unwrap_or_else(|error| panic!("{error}"));
         }
-        let read = |of: fn(&Progress) -> &AtomicU64| -> Vec<u64> {
+        let read = |of: fn(&ProducerProgress) -> &AtomicU64| -> Vec<u64> {
             self.progress.iter().map(|progress| of(progress).load(Ordering::SeqCst)).collect()
         };
-        Produced { acknowledged: read(|progress| &progress.acknowledged), sent: read(|progress| &progress.sent) }
+        ProducerTotals { acknowledged: read(|progress| &progress.acknowledged), sent: read(|progress| &progress.sent) }
     }
 }
 
@@ -477,18 +477,18 @@ async fn produce(
     at: usize,
     mut pusher: Pusher,
     load: Load,
-    progress: Arc<Progress>,
+    progress: Arc<ProducerProgress>,
     stop: Arc<AtomicBool>,
 ) -> Result<(), String> {
     let mut padding = "x".repeat(load.line_bytes);
-    let mut draw = Generator::new(at as u64);
+    let mut rng = LineGenerator::new(at as u64);
     let mut next = progress.acknowledged.load(Ordering::SeqCst);
-    let mut turns = tokio::time::interval(load.every.max(Duration::from_millis(1)));
+    let mut ticks = tokio::time::interval(load.interval.max(Duration::from_millis(1)));
     while !stop.load(Ordering::SeqCst) {
         let mut stream = StreamBody::new(format!(r#"{{service_name="producer",producer="{at}"}}"#));
         for number in next..next + load.records {
-            if load.noise {
-                padding = noise(&mut draw, load.line_bytes);
+            if load.random_lines {
+                padding = noise(&mut rng, load.line_bytes);
             }
             stream.push(now(), &line_of(at, number, &padding), []);
         }
@@ -499,10 +499,10 @@ async fn produce(
         progress.acknowledged.store(next, Ordering::SeqCst);
         progress.attempts.fetch_max(u64::from(stored.attempts), Ordering::SeqCst);
         progress.slowest.fetch_max(began.elapsed().as_millis() as u64, Ordering::SeqCst);
-        if load.every.is_zero() {
+        if load.interval.is_zero() {
             sleep(load.pause).await;
         } else {
-            turns.tick().await;
+            ticks.tick().await;
         }
     }
     Ok(())
@@ -510,14 +510,14 @@ async fn produce(
 
 /// A summary of one replica's records, read in offset order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Copy {
+struct ReplicaContents {
     next: u64,
     digest: u64,
     numbers: BTreeMap<usize, Vec<u64>>,
 }
 
-impl Copy {
-    async fn read_on(&mut self, client: &Client, url: &str, shard: u32, source: Source) -> Result<(), ObserveError> {
+impl ReplicaContents {
+    async fn read_more(&mut self, client: &Client, url: &str, shard: u32, source: ReadSource) -> Result<(), ObserveError> {
         let from = self.next;
         observe::read_shard(client, url, shard, from, source, |record| {
             assert_eq!(record.offset, self.next, "shard {shard} at {url}: offsets must be contiguous");
@@ -534,18 +534,18 @@ impl Copy {
     }
 }
 
-impl World {
+impl TestCluster {
     /// Checks that every acknowledged record is stored exactly once and in its producer's order, and that all replicas are equal.
-    pub async fn verify(&self, produced: &Produced) {
-        self.agreed().await;
+    pub async fn verify(&self, produced: &ProducerTotals) {
+        self.wait_for_placement_agreement().await;
         let mut numbers: BTreeMap<usize, Vec<u64>> = BTreeMap::new();
-        for ShardView { shard, replicas, .. } in self.led_shards().await {
-            let homes: BTreeSet<u64> = replicas.iter().map(|replica| replica.node).collect();
-            let mut leader = Copy::default();
-            let url = self.running().remove(0);
-            leader.read_on(&self.client, &url, shard, Source::Leader).await.unwrap();
-            for node in self.cluster.nodes.iter().filter(|node| node.is_running() && homes.contains(&node.id)) {
-                let copy = self.caught_up(node, shard, leader.next).await;
+        for ShardView { shard, replicas, .. } in self.wait_for_leaders().await {
+            let replica_nodes: BTreeSet<u64> = replicas.iter().map(|replica| replica.node).collect();
+            let mut leader = ReplicaContents::default();
+            let url = self.running_urls().remove(0);
+            leader.read_more(&self.client, &url, shard, ReadSource::Leader).await.unwrap();
+            for node in self.cluster.nodes.iter().filter(|node| node.is_running() && replica_nodes.contains(&node.id)) {
+                let copy = self.read_when_caught_up(node, shard, leader.next).await;
                 assert!(copy == leader, "shard {shard} on node {} differs from the leader", node.id);
             }
             for (producer, mut of_shard) in leader.numbers {
@@ -569,13 +569,13 @@ impl World {
     }
 
     /// Waits until all running nodes agree on the replica placement. A node that was stopped learns it late.
-    async fn agreed(&self) {
-        wait_until("all nodes agree on the replica placement", SOON, || async {
+    async fn wait_for_placement_agreement(&self) {
+        wait_until("all nodes agree on the replica placement", WAIT_TIMEOUT, || async {
             let mut seen: BTreeSet<Vec<(u32, BTreeSet<u64>)>> = BTreeSet::new();
-            for url in self.running() {
+            for url in self.running_urls() {
                 let shards = observe::shards(&self.client, &url).await.map_err(|error| error.to_string())?;
-                let homes = |view: &ShardView| view.replicas.iter().map(|replica| replica.node).collect();
-                seen.insert(shards.iter().map(|view| (view.shard, homes(view))).collect());
+                let replica_nodes = |view: &ShardView| view.replicas.iter().map(|replica| replica.node).collect();
+                seen.insert(shards.iter().map(|view| (view.shard, replica_nodes(view))).collect());
             }
             if seen.len() == 1 { Ok(()) } else { Err(format!("{seen:?}")) }
         })
@@ -583,11 +583,11 @@ impl World {
     }
 
     /// Reads a node's local replica until it reaches the leader's offset `next`.
-    async fn caught_up(&self, node: &LocalNode, shard: u32, next: u64) -> Copy {
-        let mut copy = Copy::default();
-        let deadline = Instant::now() + SOON;
+    async fn read_when_caught_up(&self, node: &LocalNode, shard: u32, next: u64) -> ReplicaContents {
+        let mut copy = ReplicaContents::default();
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while copy.next < next {
-            let read = copy.read_on(&self.client, &node.url, shard, Source::Local).await;
+            let read = copy.read_more(&self.client, &node.url, shard, ReadSource::Local).await;
             let seen = copy.next;
             assert!(
                 Instant::now() < deadline,
@@ -603,7 +603,7 @@ impl World {
     pub async fn store(&self, id: u64, labels: &str, lines: &[String]) -> Vec<u32> {
         let mut stream = StreamBody::new(labels);
         lines.iter().for_each(|line| stream.push(now(), line, []));
-        let mut pusher = Pusher::new(self.client.clone(), vec![self.url(id)], 0, SOON);
+        let mut pusher = Pusher::new(self.client.clone(), vec![self.url(id)], 0, WAIT_TIMEOUT);
         pusher.push(&encode([&stream])).await.unwrap_or_else(|error| panic!("{error}")).shards
     }
 
@@ -618,14 +618,14 @@ impl World {
 }
 
 /// Returns the sorted paths of all files under a directory that end with `end`.
-pub fn files(folder: &Path, end: &str) -> Vec<PathBuf> {
+pub fn files(dir: &Path, end: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
+    let mut dirs = vec![dir.to_owned()];
+    while let Some(dir) = dirs.pop() {
+        for entry in std::fs::read_dir(&dir).into_iter().flatten().flatten() {
             let path = entry.path();
             if path.is_dir() {
-                folders.push(path);
+                dirs.push(path);
             } else if path.to_string_lossy().ends_with(end) {
                 found.push(path);
             }
@@ -636,7 +636,7 @@ pub fn files(folder: &Path, end: &str) -> Vec<PathBuf> {
 }
 
 /// Returns the value of a node's counter, or 0 if the node does not export it yet.
-pub async fn metric(world: &World, node: u64, name: &str) -> u64 {
+pub async fn metric(world: &TestCluster, node: u64, name: &str) -> u64 {
     let text = world.get(node, "/metrics").await.text();
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
     value.unwrap_or(0)

@@ -7,18 +7,18 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
-use millpond::cluster::{Build, Versions};
+use millpond::cluster::{Build, VersionRange};
 use millpond_actors::boot;
 use millpond_actors::host::{settings, telemetry};
-use millpond_actors::supervision::Outcome;
+use millpond_actors::supervision::RootExit;
 use tokio::signal::unix::{SignalKind, signal};
 
 fn build() -> Build {
     let old = Build::default();
     let drops = std::env::var_os("DROPS_OLD").is_some();
-    let later = |Versions { oldest, newest }| {
+    let later = |VersionRange { oldest, newest }| {
         let newest = newest + 1;
-        Versions { oldest: if drops { newest } else { oldest }, newest }
+        VersionRange { oldest: if drops { newest } else { oldest }, newest }
     };
     let name = if drops { "after-next" } else { "next" };
     Build { version: format!("{}+{name}", old.version), protocol: later(old.protocol), disk: later(old.disk) }
@@ -27,10 +27,10 @@ fn build() -> Build {
 /// Accepts only `serve --config FILE --die-with-parent`, the arguments with which local clusters start their nodes.
 #[tokio::main]
 async fn main() -> anyhow::Result<ExitCode> {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    ensure!(words.len() == 4 && words[..2] == ["serve", "--config"] && words[3] == "--die-with-parent", "{words:?}");
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    ensure!(arguments.len() == 4 && arguments[..2] == ["serve", "--config"] && arguments[3] == "--die-with-parent", "{arguments:?}");
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
-    let config = settings::load(Some(Path::new(&words[2])), |_| {})?;
+    let config = settings::load(Some(Path::new(&arguments[2])), |_| {})?;
     telemetry::start(config.node.log_format).context("cannot start logging")?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut running = boot::boot(config, build()).await?;
@@ -39,7 +39,7 @@ async fn main() -> anyhow::Result<ExitCode> {
         _ = terminate.recv() => running.stop("SIGTERM").await,
     };
     match outcome {
-        Outcome::Stopped => Ok(ExitCode::SUCCESS),
-        Outcome::Failed(reason) => anyhow::bail!("the node failed: {reason}"),
+        RootExit::Stopped => Ok(ExitCode::SUCCESS),
+        RootExit::Failed(reason) => anyhow::bail!("the node failed: {reason}"),
     }
 }

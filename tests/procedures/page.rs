@@ -12,14 +12,14 @@ use crate::harness::MILLPOND;
 const PAGE: &str = include_str!("../../docs/SECURITY.md");
 
 /// A fenced code block of the page.
-pub struct Block {
+pub struct CodeBlock {
     pub heading: &'static str,
     /// Empty for shell commands.
     pub language: &'static str,
     pub text: String,
 }
 
-pub fn blocks() -> VecDeque<Block> {
+pub fn blocks() -> VecDeque<CodeBlock> {
     let (mut blocks, mut heading, mut lines) = (VecDeque::new(), "", PAGE.lines());
     while let Some(line) = lines.next() {
         heading = line.strip_prefix("## ").unwrap_or(heading);
@@ -27,7 +27,7 @@ pub fn blocks() -> VecDeque<Block> {
         let indent = line.len() - line.trim_start().len();
         let inside = lines.by_ref().take_while(|line| line.trim() != "```");
         let text = inside.map(|line| format!("{}\n", line.get(indent..).unwrap_or_default())).collect();
-        blocks.push_back(Block { heading, language, text });
+        blocks.push_back(CodeBlock { heading, language, text });
     }
     blocks
 }
@@ -36,7 +36,7 @@ pub fn blocks() -> VecDeque<Block> {
 pub struct Shell {
     directory: PathBuf,
     /// The blocks that have not been run yet, in page order.
-    pub left: VecDeque<Block>,
+    pub remaining: VecDeque<CodeBlock>,
     /// Maps the ports on the page to the free ports that replace them.
     ports: BTreeMap<u16, u16>,
     variables: BTreeMap<String, String>,
@@ -45,7 +45,7 @@ pub struct Shell {
 }
 
 impl Shell {
-    pub fn new(directory: &Path, left: VecDeque<Block>, ports: BTreeMap<u16, u16>) -> Self {
+    pub fn new(directory: &Path, remaining: VecDeque<CodeBlock>, ports: BTreeMap<u16, u16>) -> Self {
         let path = format!("{}:{}", Path::new(MILLPOND).parent().unwrap().display(), std::env::var("PATH").unwrap());
         let variables = BTreeMap::from([
             ("PATH".to_owned(), path),
@@ -53,11 +53,11 @@ impl Shell {
             // Until the page sets this variable, keep commands away from any node that happens to run on the default port.
             ("MILLPOND_URL".to_owned(), format!("http://127.0.0.1:{}", ports[&3101])),
         ]);
-        Self { directory: directory.to_owned(), left, ports, variables, nodes: BTreeMap::new() }
+        Self { directory: directory.to_owned(), remaining, ports, variables, nodes: BTreeMap::new() }
     }
 
-    pub fn port(&self, of_page: u16) -> u16 {
-        self.ports[&of_page]
+    pub fn port(&self, documented_port: u16) -> u16 {
+        self.ports[&documented_port]
     }
 
     pub fn file(&self, name: &str) -> PathBuf {
@@ -80,7 +80,7 @@ impl Shell {
 
     /// Takes the next block, which must be under this heading.
     pub fn take(&mut self, heading: &str) -> String {
-        let block = self.left.pop_front().unwrap();
+        let block = self.remaining.pop_front().unwrap();
         assert_eq!(block.heading, heading, "this block is not tested:\n{}", block.text);
         block.text
     }
@@ -107,7 +107,7 @@ impl Shell {
                     let pairs = pairs.iter().map(|pair| pair.split_once('=').unwrap());
                     self.variables.extend(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())));
                 }
-                _ => printed += &self.attempt(&command).await.unwrap_or_else(|said| panic!("{command}: {said}")),
+                _ => printed += &self.attempt(&command).await.unwrap_or_else(|stderr| panic!("{command}: {stderr}")),
             }
         }
         printed

@@ -5,35 +5,35 @@ use std::io::Write as _;
 use std::process::Stdio;
 
 use millpond::config::ListenerProtocol::{Forward, Gelf, Http, JsonLines, Syslog};
-use millpond_actors::testbed::dialect::{Dialect, Sample};
-use millpond_actors::testbed::ports::{Ports, exchange};
+use millpond_actors::testbed::encoders::{WireProtocol, SampleRecord};
+use millpond_actors::testbed::ports::{IngestAddresses, exchange};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
-use super::listening;
-use crate::harness::{MILLPOND, SOON, World, now, wait_until};
+use super::prepare_with_listeners;
+use crate::harness::{MILLPOND, WAIT_TIMEOUT, TestCluster, now, wait_until};
 
 /// 2026-12-21T20:00:00Z.
-const AT: i64 = 1_797_883_200 * SECOND;
+const EVENT_TIME: i64 = 1_797_883_200 * SECOND;
 const SECOND: i64 = 1_000_000_000;
 
 /// A record as a query returns it. `names` holds both its labels and its fields.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Shown {
+struct QueriedRecord {
     time: i64,
     text: String,
     names: BTreeMap<String, String>,
 }
 
 /// Runs a query over all time, and returns the records oldest first.
-async fn search(world: &World, query: &str) -> Vec<Shown> {
+async fn search(world: &TestCluster, query: &str) -> Vec<QueriedRecord> {
     let query: String = form_urlencoded::byte_serialize(query.as_bytes()).collect();
     let path = format!("/loki/api/v1/query_range?query={query}&start=1&end={}&limit=5000", now() + SECOND);
     let response: Value = serde_json::from_slice(&world.get(1, &path).await.body).unwrap();
     let mut found = Vec::new();
     for stream in response["data"]["result"].as_array().unwrap() {
-        found.extend(stream["values"].as_array().unwrap().iter().map(|value| Shown {
+        found.extend(stream["values"].as_array().unwrap().iter().map(|value| QueriedRecord {
             time: value[0].as_str().unwrap().parse().unwrap(),
             text: value[1].as_str().unwrap().to_owned(),
             names: serde_json::from_value(stream["stream"].clone()).unwrap(),
@@ -46,7 +46,7 @@ async fn search(world: &World, query: &str) -> Vec<Shown> {
 const ALL: &str = r#"{service_name=~".+"}"#;
 
 /// Runs `step`, and returns the records that it added.
-async fn added_by(world: &World, step: impl Future<Output = ()>) -> Vec<Shown> {
+async fn added_by(world: &TestCluster, step: impl Future<Output = ()>) -> Vec<QueriedRecord> {
     let before = search(world, ALL).await;
     step.await;
     let mut after = search(world, ALL).await;
@@ -57,22 +57,22 @@ async fn added_by(world: &World, step: impl Future<Output = ()>) -> Vec<Shown> {
 }
 
 /// Sends a file with `millpond send`, and returns the command's stderr.
-async fn send(world: &World, name: &str, content: &str, flags: &[&str]) -> String {
-    let (file, url) = (world.folder.path().join(name), world.url(1));
+async fn send(world: &TestCluster, name: &str, content: &str, flags: &[&str]) -> String {
+    let (file, url) = (world.dir.path().join(name), world.url(1));
     std::fs::write(&file, content).unwrap();
     let output = world.command(&[&["send", file.to_str().unwrap(), "--node", &url], flags].concat()).await;
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stderr).unwrap()
 }
 
-async fn post(world: &World, path: &str, content_type: &str, body: String) {
+async fn post(world: &TestCluster, path: &str, content_type: &str, body: String) {
     let headers = [("content-type", content_type)];
     let response = world.post_with(1, path, &headers[..usize::from(!content_type.is_empty())], body).await;
     assert!(response.status.is_success(), "{path}: {}", response.text());
 }
 
-async fn forward(ports: &Ports, tag: &str, record: &Value) {
-    exchange(&ports.address(Forward, 1), &rmp_serde::to_vec(&(tag, AT / SECOND, record)).unwrap()).await.unwrap();
+async fn forward(ports: &IngestAddresses, tag: &str, record: &Value) {
+    exchange(&ports.address(Forward, 1), &rmp_serde::to_vec(&(tag, EVENT_TIME / SECOND, record)).unwrap()).await.unwrap();
 }
 
 /// The text, the input fields, the expected level, and the expected fields if they differ from the input.
@@ -102,14 +102,14 @@ const EVENTS: [Event; 20] = [
     ("INFO a trace", &[("trace_id", "4bf92f3577b34da6a3ce929d0e0e4736")], "info", &[]),
 ];
 
-fn sample(at: usize) -> Sample<'static> {
+fn sample(at: usize) -> SampleRecord<'static> {
     let (text, fields, ..) = EVENTS[at];
-    Sample { time: AT + at as i64 * 1_001_000, service: ["shop", "cart"][at / 10], text, fields: fields.to_vec() }
+    SampleRecord { time: EVENT_TIME + at as i64 * 1_001_000, service: ["shop", "cart"][at / 10], text, fields: fields.to_vec() }
 }
 
 /// Returns the events as a logger's JSON lines.
 fn json_lines() -> String {
-    let line = |Sample { time, service, text, fields }: Sample<'_>| {
+    let line = |SampleRecord { time, service, text, fields }: SampleRecord<'_>| {
         let members: String = fields.iter().map(|(name, value)| format!(",{}:{}", json!(name), json!(value))).collect();
         format!("{{\"ts\":{time},\"service\":{{\"name\":\"{service}\"}},\"msg\":{}{members}}}\n", json!(text))
     };
@@ -118,34 +118,34 @@ fn json_lines() -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn twenty_events_are_the_same_through_every_protocol_and_through_send() {
-    let (mut world, ports) = listening(1, "", &[Syslog, Forward, JsonLines]);
+    let (mut world, ports) = prepare_with_listeners(1, "", &[Syslog, Forward, JsonLines]);
     world.start_all().await;
     let expected = |at: usize| {
-        let ((_, fields, level, shown), Sample { time, service, text, .. }) = (EVENTS[at], sample(at));
+        let ((_, fields, level, shown), SampleRecord { time, service, text, .. }) = (EVENTS[at], sample(at));
         let names = if shown.is_empty() { fields } else { shown }.iter().copied();
         let names = names.chain([("service_name", service), ("detected_level", level)]);
-        Shown { time, text: text.to_owned(), names: names.map(|(name, value)| (name.into(), value.into())).collect() }
+        QueriedRecord { time, text: text.to_owned(), names: names.map(|(name, value)| (name.into(), value.into())).collect() }
     };
-    let check = |way: &str, mut found: Vec<Shown>, own: &[&str]| {
+    let check = |protocol_name: &str, mut found: Vec<QueriedRecord>, own: &[&str]| {
         found.iter_mut().for_each(|record| record.names.retain(|name, _| !own.contains(&name.as_str())));
-        assert_eq!(found.len(), EVENTS.len(), "{way}");
-        (0..).zip(found).for_each(|(at, record)| assert_eq!(record, expected(at), "{way}"));
+        assert_eq!(found.len(), EVENTS.len(), "{protocol_name}");
+        (0..).zip(found).for_each(|(at, record)| assert_eq!(record, expected(at), "{protocol_name}"));
     };
     let samples: Vec<_> = (0..EVENTS.len()).map(sample).collect();
-    for dialect in Dialect::all() {
+    for wire_protocol in WireProtocol::all() {
         let mut samples = samples.clone();
-        if *dialect == Dialect::Journald {
+        if *wire_protocol == WireProtocol::Journald {
             // Journal field names cannot contain dots.
             let names = samples.iter_mut().flat_map(|sample| &mut sample.fields).map(|(name, _)| name);
             names.for_each(|name| *name = name.replace('.', "_").leak());
         }
         // OTLP has the same body over gRPC and HTTP, so the second request would be deduplicated as a retry.
-        if *dialect == Dialect::OtlpGrpc {
+        if *wire_protocol == WireProtocol::OtlpGrpc {
             samples.reverse();
         }
-        let body = dialect.encode(&samples);
-        let found = added_by(&world, async { ports.send(&world.client, *dialect, 1, body).await.unwrap() }).await;
-        check(&format!("{dialect:?}"), found, &["index", "tag", "host", "facility", "severity"]);
+        let body = wire_protocol.encode(&samples);
+        let found = added_by(&world, async { ports.send(&world.client, *wire_protocol, 1, body).await.unwrap() }).await;
+        check(&format!("{wire_protocol:?}"), found, &["index", "tag", "host", "facility", "severity"]);
     }
     let port = async { drop(exchange(&ports.address(JsonLines, 1), json_lines().as_bytes()).await.unwrap()) };
     check("JSON lines", added_by(&world, port).await, &["host"]);
@@ -158,7 +158,7 @@ async fn twenty_events_are_the_same_through_every_protocol_and_through_send() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_structured_otlp_body_is_read_like_any_other_document() {
-    let (mut world, _) = listening(1, "", &[]);
+    let (mut world, _) = prepare_with_listeners(1, "", &[]);
     world.start_all().await;
     let pair = |key: &str, value: Value| json!({ "key": key, "value": value });
     let text = |value: &str| json!({ "stringValue": value });
@@ -179,7 +179,7 @@ async fn a_structured_otlp_body_is_read_like_any_other_document() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pod_has_the_same_names_through_every_agent() {
-    let (mut world, ports) = listening(1, "", &[Forward, JsonLines]);
+    let (mut world, ports) = prepare_with_listeners(1, "", &[Forward, JsonLines]);
     world.start_all().await;
     let golden = std::fs::read(crate::harness::repository().join("tests/golden/pods.json")).unwrap();
     let agents: Vec<Value> = serde_json::from_slice(&golden).unwrap();
@@ -197,12 +197,12 @@ async fn a_pod_has_the_same_names_through_every_agent() {
             }
         };
         let ([record], name) = (&added_by(&world, step).await[..], text("agent")) else { panic!("{agent}") };
-        assert_eq!((search(&world, query).await.len(), record.time), (sent, AT), "{name}: {record:?}");
+        assert_eq!((search(&world, query).await.len(), record.time), (sent, EVENT_TIME), "{name}: {record:?}");
         // These two agents do not send the node name.
         let has_node = !name.contains("without the kubernetes filter") && !name.contains("Datadog");
         assert_eq!(record.names.get("node_name").map(String::as_str), has_node.then_some("node-7"), "{name}");
     }
-    let directory = world.folder.path().join("var/log/pods/prod_shop-7d9c5b6f4-x2k8p_5b0e7c3a/web");
+    let directory = world.dir.path().join("var/log/pods/prod_shop-7d9c5b6f4-x2k8p_5b0e7c3a/web");
     std::fs::create_dir_all(&directory).unwrap();
     send(&world, directory.join("0.log").to_str().unwrap(), "2026-12-21T20:00:00Z stdout F paid order 17\n", &[]).await;
     assert_eq!(search(&world, query).await.len(), agents.len() + 1);
@@ -210,7 +210,7 @@ async fn a_pod_has_the_same_names_through_every_agent() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_line_that_docker_split_is_reassembled_and_its_tag_is_normalized() {
-    let (mut world, ports) = listening(1, "", &[Forward]);
+    let (mut world, ports) = prepare_with_listeners(1, "", &[Forward]);
     world.start_all().await;
     let parts = ["a".repeat(16 << 10), "b".repeat(16 << 10), "end".to_owned()];
     let (mut messages, mut entries) = (Vec::new(), String::new());
@@ -220,7 +220,7 @@ async fn a_line_that_docker_split_is_reassembled_and_its_tag_is_normalized() {
             "log": part, "container_id": id, "container_name": "/web", "partial_message": "true",
             "partial_id": "p", "partial_ordinal": ordinal.to_string(), "partial_last": is_last,
         });
-        messages.extend(rmp_serde::to_vec(&(format!("docker.{}", &id[..12]), AT / SECOND, record)).unwrap());
+        messages.extend(rmp_serde::to_vec(&(format!("docker.{}", &id[..12]), EVENT_TIME / SECOND, record)).unwrap());
         entries += &format!("CONTAINER_NAME=web\nCONTAINER_PARTIAL_ID=p\nCONTAINER_PARTIAL_ORDINAL={ordinal}\n");
         entries += &format!(
             "CONTAINER_PARTIAL_LAST={is_last}\nMESSAGE={part}\n\nSYSLOG_IDENTIFIER=other\nMESSAGE=between\n\n"
@@ -236,7 +236,7 @@ async fn a_line_that_docker_split_is_reassembled_and_its_tag_is_normalized() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_listener_can_set_a_time_zone_or_use_the_arrival_time() {
-    let (mut world, ports) = listening(1, "", &[]);
+    let (mut world, ports) = prepare_with_listeners(1, "", &[]);
     let settings =
         [(Syslog, "timezone = 'Asia/Shanghai'"), (Http, "timezone = '-03:00'"), (Gelf, "arrival_time = true")];
     let settings: String =
@@ -248,21 +248,21 @@ async fn a_listener_can_set_a_time_zone_or_use_the_arrival_time() {
     let (url, document) =
         (format!("http://{}/shop/_doc", ports.address(Http, 1)), r#"{"time":"2026-12-21 17:00:00","msg":"x"}"#);
     world.client.request(hyper::Method::POST, &url, &[], document.into()).await.unwrap();
-    assert_eq!(search(&world, ALL).await.iter().map(|record| record.time).collect::<Vec<_>>(), [AT; 3]);
+    assert_eq!(search(&world, ALL).await.iter().map(|record| record.time).collect::<Vec<_>>(), [EVENT_TIME; 3]);
 
     // The connection stays open, so only the line break can end the message.
     let (began, mut gelf) = (now(), TcpStream::connect(ports.address(Gelf, 1)).await.unwrap());
     gelf.write_all(b"{\"short_message\":\"arrived\",\"timestamp\":1797883200}\n").await.unwrap();
     let arrived = async || search(&world, &format!("{ALL} |= `arrived`")).await.pop().ok_or("no record".to_owned());
-    let record = wait_until("the message is stored", SOON, arrived).await;
+    let record = wait_until("the message is stored", WAIT_TIMEOUT, arrived).await;
     assert!(record.time >= began && record.names["original_timestamp"] == "2026-12-21T20:00:00Z", "{record:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_order_of_day_and_month_is_decided_once_for_a_file_or_a_pipe() {
-    let (mut world, _) = listening(1, "", &[]);
+    let (mut world, _) = prepare_with_listeners(1, "", &[]);
     world.start_all().await;
-    let (began, first_of_december) = (now(), AT - 20 * 86_400 * SECOND);
+    let (began, first_of_december) = (now(), EVENT_TIME - 20 * 86_400 * SECOND);
     let time_of =
         async |service: &str| search(&world, &format!("{{service_name=`{service}`}} |= `first`")).await[0].time;
     // The first unambiguous date comes several batches later.
@@ -280,17 +280,17 @@ async fn the_order_of_day_and_month_is_decided_once_for_a_file_or_a_pipe() {
     assert!(piped.wait().unwrap().success());
     assert_eq!(time_of("stdin").await, first_of_december);
 
-    let said = send(&world, "unsure.log", "01/12/2026 8:00:00 PM first\n", &[]).await;
-    assert!(said.contains("--date-order dmy") && time_of("unsure").await >= began, "{said}");
+    let stderr = send(&world, "unsure.log", "01/12/2026 8:00:00 PM first\n", &[]).await;
+    assert!(stderr.contains("--date-order dmy") && time_of("unsure").await >= began, "{stderr}");
     send(&world, "told.log", "01/12/2026 20:00:00 first\n", &["--date-order", "dmy", "--timezone", "UTC"]).await;
     assert_eq!(time_of("told").await, first_of_december);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_followed_file_gives_new_lines_the_current_time_and_keeps_csv_columns_across_a_restart() {
-    let (mut world, _) = listening(1, "", &[]);
+    let (mut world, _) = prepare_with_listeners(1, "", &[]);
     world.start_all().await;
-    let (directory, url) = (world.folder.path(), world.url(1));
+    let (directory, url) = (world.dir.path(), world.url(1));
     let append = |name: &str, text: &str| {
         let mut file = std::fs::OpenOptions::new().create(true).append(true).open(directory.join(name)).unwrap();
         file.write_all(text.as_bytes()).unwrap();
@@ -303,7 +303,7 @@ async fn a_followed_file_gives_new_lines_the_current_time_and_keeps_csv_columns_
     let stored = async |count: usize| {
         let all =
             async || Some(search(&world, ALL).await).filter(|found| found.len() >= count).ok_or("too few".to_owned());
-        wait_until("the records are stored", SOON, all).await
+        wait_until("the records are stored", WAIT_TIMEOUT, all).await
     };
     append("app.log", "2026-12-21T20:00:00Z ERROR of yesterday\n");
     append("orders.csv", "time,order\n2026-12-21T20:00:01Z,17\n");

@@ -4,26 +4,26 @@
 use bytes::Bytes;
 use hyper::Method;
 use millpond::limits::LINE_BYTES_MAX;
-use millpond_actors::testbed::dialect::{Dialect, Sample};
-use millpond_actors::testbed::ports::{Ports, exchange};
+use millpond_actors::testbed::encoders::{WireProtocol, SampleRecord};
+use millpond_actors::testbed::ports::{IngestAddresses, exchange};
 use serde_json::{Value, json};
 use tokio::net::UdpSocket;
 
-use super::{Forward, Gelf, GelfUdp, ListenerProtocol, Syslog, SyslogUdp, listening};
-use crate::harness::{SOON, World, metric, now, wait_until};
+use super::{Forward, Gelf, GelfUdp, ListenerProtocol, Syslog, SyslogUdp, prepare_with_listeners};
+use crate::harness::{WAIT_TIMEOUT, TestCluster, metric, now, wait_until};
 
 const HOUR: i64 = 3_600_000_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Sender {
-    Http(Dialect),
+    Http(WireProtocol),
     Records,
     Port(ListenerProtocol),
     Send,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Reason {
+enum LimitViolation {
     ClockAhead,
     LongLine,
     LargeField,
@@ -34,41 +34,41 @@ enum Reason {
 }
 
 #[derive(Debug, PartialEq)]
-enum Outcome {
-    Found,
+enum DeliveryOutcome {
+    Stored,
     /// The sender got an error.
     Error,
     /// The record was dropped without an error, and `status` reports it.
     Reported,
 }
 
-fn expected(sender: Sender, reason: Reason) -> Outcome {
+fn expected(sender: Sender, reason: LimitViolation) -> DeliveryOutcome {
     match (sender, reason) {
-        (Sender::Http(Dialect::Loki) | Sender::Records, _) => Outcome::Error,
+        (Sender::Http(WireProtocol::Loki) | Sender::Records, _) => DeliveryOutcome::Error,
         // A sender that retries would be stuck forever on a record that retention would remove anyway.
-        (Sender::Http(Dialect::Journald) | Sender::Port(_), Reason::TooOld) => Outcome::Reported,
-        (Sender::Port(port), Reason::TooManyStreams) if port != Forward => Outcome::Reported,
-        (_, Reason::TooOld | Reason::TooManyStreams) => Outcome::Error,
-        _ => Outcome::Found,
+        (Sender::Http(WireProtocol::Journald) | Sender::Port(_), LimitViolation::TooOld) => DeliveryOutcome::Reported,
+        (Sender::Port(port), LimitViolation::TooManyStreams) if port != Forward => DeliveryOutcome::Reported,
+        (_, LimitViolation::TooOld | LimitViolation::TooManyStreams) => DeliveryOutcome::Error,
+        _ => DeliveryOutcome::Stored,
     }
 }
 
-fn as_json(sample: &Sample<'_>) -> String {
+fn as_json(sample: &SampleRecord<'_>) -> String {
     let mut record = json!({ "ts": sample.time, "service": sample.service, "message": sample.text });
     sample.fields.iter().for_each(|(name, value)| record[*name] = json!(value));
     format!("{record}\n")
 }
 
 /// Sends one record, and returns whether the sender got an error.
-async fn fails(world: &World, ports: &Ports, sender: Sender, sample: Sample<'_>) -> bool {
-    let encoded = |dialect: Dialect| dialect.encode(std::slice::from_ref(&sample));
+async fn fails(world: &TestCluster, ports: &IngestAddresses, sender: Sender, sample: SampleRecord<'_>) -> bool {
+    let encoded = |wire_protocol: WireProtocol| wire_protocol.encode(std::slice::from_ref(&sample));
     match sender {
-        Sender::Http(dialect) => {
-            let (path, media) = dialect.route().unwrap();
+        Sender::Http(wire_protocol) => {
+            let (path, media) = wire_protocol.route().unwrap();
             let url = world.url(1) + path;
             let answer =
-                world.client.request(Method::POST, &url, &[("content-type", media)], encoded(dialect)).await.unwrap();
-            if dialect == Dialect::Journald {
+                world.client.request(Method::POST, &url, &[("content-type", media)], encoded(wire_protocol)).await.unwrap();
+            if wire_protocol == WireProtocol::Journald {
                 // The journal uploader checks only the status code.
                 return !answer.status.is_success();
             }
@@ -78,10 +78,10 @@ async fn fails(world: &World, ports: &Ports, sender: Sender, sample: Sample<'_>)
         }
         Sender::Records => world.post(1, "/api/v1/records", "application/json", as_json(&sample)).await.status != 200,
         Sender::Port(Forward) => {
-            exchange(&ports.address(Forward, 1), &encoded(Dialect::Forward)).await.unwrap().is_empty()
+            exchange(&ports.address(Forward, 1), &encoded(WireProtocol::Forward)).await.unwrap().is_empty()
         }
         Sender::Port(port) => {
-            let body: Bytes = encoded(if matches!(port, Syslog | SyslogUdp) { Dialect::Syslog } else { Dialect::Gelf });
+            let body: Bytes = encoded(if matches!(port, Syslog | SyslogUdp) { WireProtocol::Syslog } else { WireProtocol::Gelf });
             if port.is_udp() {
                 UdpSocket::bind("127.0.0.1:0").await.unwrap().send_to(&body, ports.address(port, 1)).await.unwrap();
             } else {
@@ -90,20 +90,20 @@ async fn fails(world: &World, ports: &Ports, sender: Sender, sample: Sample<'_>)
             false
         }
         Sender::Send => {
-            let file = world.folder.path().join("app.json");
+            let file = world.dir.path().join("app.json");
             std::fs::write(&file, as_json(&sample)).unwrap();
             !world.command(&["send", file.to_str().unwrap(), "--node", &world.url(1)]).await.status.success()
         }
     }
 }
 
-async fn refused(world: &World) -> u64 {
+async fn refused_record_count(world: &TestCluster) -> u64 {
     let status: Value = serde_json::from_slice(&world.get(1, "/api/v1/status").await.body).unwrap();
-    status["refused"].as_array().unwrap().iter().map(|refused| refused["records"].as_u64().unwrap()).sum()
+    status["refused"].as_array().unwrap().iter().map(|refused_record_count| refused_record_count["records"].as_u64().unwrap()).sum()
 }
 
 /// Returns the first stored record of a service at or after offset `from`.
-async fn record_of(world: &World, service: &str, from: usize) -> Option<Value> {
+async fn record_of(world: &TestCluster, service: &str, from: usize) -> Option<Value> {
     let records = world.get(1, &format!("/api/v1/shards/0/records?from={from}")).await.text();
     records
         .lines()
@@ -112,82 +112,82 @@ async fn record_of(world: &World, service: &str, from: usize) -> Option<Value> {
 }
 
 /// Checks that a repaired record lost no data, or is marked as changed.
-fn check_repair(record: &Value, reason: Reason, cell: &str) {
+fn check_repair(record: &Value, reason: LimitViolation, case: &str) {
     let (whole, has) = (record.to_string(), |name: &str| record["metadata"].get(name).is_some());
     let time: i64 = record["timestamp"].to_string().trim_matches('"').parse().unwrap();
-    assert!(now().abs_diff(time) < HOUR as u64 / 2, "{cell}: {time}");
-    assert_eq!(has("original_timestamp"), reason == Reason::ClockAhead, "{cell}");
-    assert_eq!(has("truncated"), reason == Reason::LongLine, "{cell}");
-    assert!(reason == Reason::LongLine || whole.contains("the-end"), "{cell}");
+    assert!(now().abs_diff(time) < HOUR as u64 / 2, "{case}: {time}");
+    assert_eq!(has("original_timestamp"), reason == LimitViolation::ClockAhead, "{case}");
+    assert_eq!(has("truncated"), reason == LimitViolation::LongLine, "{case}");
+    assert!(reason == LimitViolation::LongLine || whole.contains("the-end"), "{case}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_every_protocol_a_record_over_a_limit_is_stored_or_reported() {
     let ports = [Syslog, SyslogUdp, Gelf, GelfUdp, Forward];
-    let http = Dialect::all().iter().filter(|dialect| dialect.route().is_some()).map(|dialect| Sender::Http(*dialect));
+    let http = WireProtocol::all().iter().filter(|wire_protocol| wire_protocol.route().is_some()).map(|wire_protocol| Sender::Http(*wire_protocol));
     let senders: Vec<Sender> = http.chain(ports.map(Sender::Port)).chain([Sender::Records, Sender::Send]).collect();
-    let (mut world, ports) = listening(1, "", &ports);
+    let (mut world, ports) = prepare_with_listeners(1, "", &ports);
     world.start_all().await;
     let (long, large) = ("x".repeat(LINE_BYTES_MAX + 1), "y".repeat(70_000) + "the-end");
     let (names, long_name) = ((0..140).map(|at| format!("f{at}")).collect::<Vec<_>>(), "n".repeat(1_100));
     let (mut stored, url) = (0, world.url(1));
     for reason in [
-        Reason::ClockAhead,
-        Reason::LongLine,
-        Reason::LargeField,
-        Reason::ManyFields,
-        Reason::LongFieldName,
-        Reason::TooOld,
-        Reason::TooManyStreams,
+        LimitViolation::ClockAhead,
+        LimitViolation::LongLine,
+        LimitViolation::LargeField,
+        LimitViolation::ManyFields,
+        LimitViolation::LongFieldName,
+        LimitViolation::TooOld,
+        LimitViolation::TooManyStreams,
     ] {
-        if reason == Reason::TooOld {
+        if reason == LimitViolation::TooOld {
             world.run(&["tenant", "set", "fake", "--retention", "1d", "--streams", "1", "--node", &url]).await;
         }
         for (number, sender) in senders.iter().copied().enumerate() {
             let is_impossible = match reason {
-                Reason::LongLine | Reason::LargeField => matches!(sender, Sender::Port(port) if port.is_udp()),
+                LimitViolation::LongLine | LimitViolation::LargeField => matches!(sender, Sender::Port(port) if port.is_udp()),
                 // The journal format does not allow such long names.
-                Reason::LongFieldName => sender == Sender::Http(Dialect::Journald),
-                Reason::ClockAhead | Reason::ManyFields | Reason::TooOld | Reason::TooManyStreams => false,
+                LimitViolation::LongFieldName => sender == Sender::Http(WireProtocol::Journald),
+                LimitViolation::ClockAhead | LimitViolation::ManyFields | LimitViolation::TooOld | LimitViolation::TooManyStreams => false,
             };
             if is_impossible {
                 continue;
             }
-            let (cell, service) = (format!("{sender:?}, {reason:?}"), format!("{reason:?}-{number}-"));
-            let mut sample = Sample { time: now(), service: &service, text: "the-end", fields: Vec::new() };
+            let (case, service) = (format!("{sender:?}, {reason:?}"), format!("{reason:?}-{number}-"));
+            let mut sample = SampleRecord { time: now(), service: &service, text: "the-end", fields: Vec::new() };
             match reason {
-                Reason::ClockAhead => sample.time += HOUR,
-                Reason::LongLine => sample.text = &long,
-                Reason::LargeField => (sample.text, sample.fields) = ("text", vec![("stack", large.as_str())]),
-                Reason::ManyFields => {
+                LimitViolation::ClockAhead => sample.time += HOUR,
+                LimitViolation::LongLine => sample.text = &long,
+                LimitViolation::LargeField => (sample.text, sample.fields) = ("text", vec![("stack", large.as_str())]),
+                LimitViolation::ManyFields => {
                     sample.fields =
                         names.iter().map(|name| (name.as_str(), "1")).chain([("last", "the-end")]).collect();
                     sample.text = "text";
                 }
-                Reason::LongFieldName => (sample.text, sample.fields) = ("text", vec![(long_name.as_str(), "the-end")]),
-                Reason::TooOld => sample.time -= 48 * HOUR,
-                Reason::TooManyStreams => {}
+                LimitViolation::LongFieldName => (sample.text, sample.fields) = ("text", vec![(long_name.as_str(), "the-end")]),
+                LimitViolation::TooOld => sample.time -= 48 * HOUR,
+                LimitViolation::TooManyStreams => {}
             }
-            let before = refused(&world).await;
+            let before = refused_record_count(&world).await;
             let has_failed = fails(&world, &ports, sender, sample).await;
-            let record = wait_until(&cell, SOON, || async {
+            let record = wait_until(&case, WAIT_TIMEOUT, || async {
                 let record = record_of(&world, &service, stored).await;
-                let is_settled = record.is_some() || has_failed || refused(&world).await > before;
+                let is_settled = record.is_some() || has_failed || refused_record_count(&world).await > before;
                 if is_settled { Ok(record) } else { Err("neither stored nor reported".to_owned()) }
             })
             .await;
             let outcome = match &record {
                 Some(record) => {
-                    check_repair(record, reason, &cell);
+                    check_repair(record, reason, &case);
                     // `send` fails if it truncates a line.
-                    assert_eq!(has_failed, (sender, reason) == (Sender::Send, Reason::LongLine), "{cell}");
+                    assert_eq!(has_failed, (sender, reason) == (Sender::Send, LimitViolation::LongLine), "{case}");
                     stored += 1;
-                    Outcome::Found
+                    DeliveryOutcome::Stored
                 }
-                None if has_failed => Outcome::Error,
-                None => Outcome::Reported,
+                None if has_failed => DeliveryOutcome::Error,
+                None => DeliveryOutcome::Reported,
             };
-            assert_eq!(outcome, expected(sender, reason), "{cell}");
+            assert_eq!(outcome, expected(sender, reason), "{case}");
         }
     }
     let repaired = r#"millpond_ingest_repaired_records_total{protocol="forward",reason="timestamp_too_new"}"#;

@@ -4,42 +4,42 @@ use std::io::Write as _;
 
 use flate2::Compression;
 use flate2::write::{DeflateEncoder, GzEncoder, ZlibEncoder};
-use millpond_actors::testbed::dialect::{Dialect, Sample};
+use millpond_actors::testbed::encoders::{WireProtocol, SampleRecord};
 use serde_json::json;
 
-use super::listening;
-use crate::harness::{World, now};
+use super::prepare_with_listeners;
+use crate::harness::{TestCluster, now};
 
 const JSON: &str = "application/json";
 
 #[derive(Clone, Copy, Debug)]
-enum Body {
-    Of(Dialect),
+enum BodyFormat {
+    Protocol(WireProtocol),
     LokiJson,
     Document,
     Text,
 }
 
-const ROUTES: [(&str, Body); 19] = [
-    ("/loki/api/v1/push", Body::Of(Dialect::Loki)),
-    ("/loki/api/v1/push", Body::LokiJson),
-    ("/api/prom/push", Body::Of(Dialect::Loki)),
-    ("/api/v1/records", Body::Document),
-    ("/api/v1/records", Body::Text),
-    ("/v1/logs", Body::Of(Dialect::Otlp)),
-    ("/v1/logs", Body::Of(Dialect::OtlpJson)),
-    ("/otlp/v1/logs", Body::Of(Dialect::Otlp)),
-    ("/opentelemetry.proto.collector.logs.v1.LogsService/Export", Body::Of(Dialect::OtlpGrpc)),
-    ("/logs/_bulk", Body::Of(Dialect::Elasticsearch)),
-    ("/logs/_doc", Body::Document),
-    ("/services/collector", Body::Of(Dialect::Splunk)),
-    ("/services/collector/event", Body::Of(Dialect::Splunk)),
-    ("/services/collector/raw", Body::Text),
-    ("/api/v2/logs", Body::Of(Dialect::Datadog)),
-    ("/v1/input", Body::Of(Dialect::Datadog)),
-    ("/v1/input/key", Body::Of(Dialect::Datadog)),
-    ("/upload", Body::Of(Dialect::Journald)),
-    ("/gelf", Body::Of(Dialect::Gelf)),
+const ROUTES: [(&str, BodyFormat); 19] = [
+    ("/loki/api/v1/push", BodyFormat::Protocol(WireProtocol::Loki)),
+    ("/loki/api/v1/push", BodyFormat::LokiJson),
+    ("/api/prom/push", BodyFormat::Protocol(WireProtocol::Loki)),
+    ("/api/v1/records", BodyFormat::Document),
+    ("/api/v1/records", BodyFormat::Text),
+    ("/v1/logs", BodyFormat::Protocol(WireProtocol::Otlp)),
+    ("/v1/logs", BodyFormat::Protocol(WireProtocol::OtlpJson)),
+    ("/otlp/v1/logs", BodyFormat::Protocol(WireProtocol::Otlp)),
+    ("/opentelemetry.proto.collector.logs.v1.LogsService/Export", BodyFormat::Protocol(WireProtocol::OtlpGrpc)),
+    ("/logs/_bulk", BodyFormat::Protocol(WireProtocol::Elasticsearch)),
+    ("/logs/_doc", BodyFormat::Document),
+    ("/services/collector", BodyFormat::Protocol(WireProtocol::Splunk)),
+    ("/services/collector/event", BodyFormat::Protocol(WireProtocol::Splunk)),
+    ("/services/collector/raw", BodyFormat::Text),
+    ("/api/v2/logs", BodyFormat::Protocol(WireProtocol::Datadog)),
+    ("/v1/input", BodyFormat::Protocol(WireProtocol::Datadog)),
+    ("/v1/input/key", BodyFormat::Protocol(WireProtocol::Datadog)),
+    ("/upload", BodyFormat::Protocol(WireProtocol::Journald)),
+    ("/gelf", BodyFormat::Protocol(WireProtocol::Gelf)),
 ];
 
 type Compress = fn(&[u8]) -> Vec<u8>;
@@ -84,21 +84,21 @@ fn snappy_stream(body: &[u8]) -> Vec<u8> {
 }
 
 /// Sends one record with this text.
-async fn send(world: &World, path: &str, body: Body, (encoding, compress): (&str, Compress), text: &str) {
-    let samples = [Sample { time: now(), service: "api", text, fields: Vec::new() }];
+async fn send(world: &TestCluster, path: &str, body: BodyFormat, (encoding, compress): (&str, Compress), text: &str) {
+    let samples = [SampleRecord { time: now(), service: "api", text, fields: Vec::new() }];
     let (media, header, sent) = match body {
-        Body::Of(Dialect::OtlpGrpc) => {
-            let message = compress(&Dialect::Otlp.encode(&samples));
+        BodyFormat::Protocol(WireProtocol::OtlpGrpc) => {
+            let message = compress(&WireProtocol::Otlp.encode(&samples));
             let length = u32::try_from(message.len()).unwrap().to_be_bytes();
             ("application/grpc", "grpc-encoding", [&[u8::from(encoding != "identity")][..], &length, &message].concat())
         }
-        Body::Of(dialect) => (dialect.route().unwrap().1, "content-encoding", compress(&dialect.encode(&samples))),
-        Body::LokiJson => {
+        BodyFormat::Protocol(wire_protocol) => (wire_protocol.route().unwrap().1, "content-encoding", compress(&wire_protocol.encode(&samples))),
+        BodyFormat::LokiJson => {
             let push = json!({ "streams": [{ "stream": { "app": "api" }, "values": [[now().to_string(), text]] }] });
             (JSON, "content-encoding", compress(push.to_string().as_bytes()))
         }
-        Body::Document => (JSON, "content-encoding", compress(json!({ "message": text }).to_string().as_bytes())),
-        Body::Text => ("text/plain", "content-encoding", compress(text.as_bytes())),
+        BodyFormat::Document => (JSON, "content-encoding", compress(json!({ "message": text }).to_string().as_bytes())),
+        BodyFormat::Text => ("text/plain", "content-encoding", compress(text.as_bytes())),
     };
     let answer = world.post_with(1, path, &[("content-type", media), (header, encoding)], sent).await;
     assert!(answer.status.is_success(), "{text}: {} {}", answer.status, answer.text());
@@ -106,7 +106,7 @@ async fn send(world: &World, path: &str, body: Body, (encoding, compress): (&str
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_ingest_route_accepts_every_encoding_and_a_trailing_slash() {
-    let (mut world, _) = listening(1, "", &[]);
+    let (mut world, _) = prepare_with_listeners(1, "", &[]);
     world.start_all().await;
     let mut sent = Vec::new();
     for (path, body) in ROUTES {
@@ -127,9 +127,9 @@ async fn every_ingest_route_accepts_every_encoding_and_a_trailing_slash() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_query_with_a_trailing_slash_keeps_its_parameters() {
-    let (mut world, _) = listening(1, "", &[]);
+    let (mut world, _) = prepare_with_listeners(1, "", &[]);
     world.start_all().await;
-    send(&world, "/loki/api/v1/push", Body::LokiJson, ENCODINGS[0], "found").await;
+    send(&world, "/loki/api/v1/push", BodyFormat::LokiJson, ENCODINGS[0], "found").await;
     let answer = world.get(1, "/loki/api/v1/query_range/?query=%7Bapp%3D%22api%22%7D").await;
     assert!(answer.text().contains("found"), "{}", answer.text());
     assert!(world.get(1, "/loki/api/v1/label/app/values/").await.text().contains("api"));

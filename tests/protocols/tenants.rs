@@ -7,11 +7,11 @@ use tokio::time::timeout;
 use tokio_tungstenite::connect_async;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
-use crate::harness::{SOON, World, now, wait_until};
+use crate::harness::{WAIT_TIMEOUT, TestCluster, now, wait_until};
 
 const LABEL: &str = "__tenant_id__";
 
-async fn push(world: &World, tenant: &str, labels: Value) {
+async fn push(world: &TestCluster, tenant: &str, labels: Value) {
     let line = json!({ "of": tenant, "n": 2 }).to_string();
     let push = json!({ "streams": [{ "stream": labels, "values": [[now().to_string(), line]] }] });
     let headers = [("content-type", "application/json"), ("x-scope-orgid", tenant)];
@@ -19,8 +19,8 @@ async fn push(world: &World, tenant: &str, labels: Value) {
 }
 
 /// Starts a cluster in which tenants `a`, `b` and `c` have the same stream. Tenant `b` also has a stream whose tenant label claims `a`.
-async fn started(nodes: u64, settings: &str) -> World {
-    let mut world = World::prepare_shards(nodes, 3, settings, "");
+async fn start_with_tenants(nodes: u64, settings: &str) -> TestCluster {
+    let mut world = TestCluster::prepare_shards(nodes, 3, settings, "");
     world.start_all().await;
     for tenant in ["a", "b", "c"] {
         push(&world, tenant, json!({ "app": "web" })).await;
@@ -33,7 +33,7 @@ fn encoded(query: &str) -> String {
     form_urlencoded::Serializer::new(String::new()).append_pair("query", query).append_pair("match[]", query).finish()
 }
 
-async fn ask(world: &World, tenants: &str, route: &str, query: &str) -> Value {
+async fn query_as(world: &TestCluster, tenants: &str, route: &str, query: &str) -> Value {
     let url = format!("{}/loki/api/v1/{route}?{}", world.url(1), encoded(query));
     let answer = world.client.request(Method::GET, &url, &[("x-scope-orgid", tenants)], "".into()).await.unwrap();
     assert_eq!(answer.status, 200, "{route} {query}: {}", answer.text());
@@ -51,7 +51,7 @@ fn tenants_of(results: &Value) -> String {
     tenants.concat()
 }
 
-async fn check_queries(world: &World) {
+async fn check_queries(world: &TestCluster) {
     for (route, query, expected) in [
         ("query_range", r#"{app="web"}"#, "ab"),
         ("query_range", r#"{__tenant_id__="a"}"#, "a"),
@@ -69,28 +69,28 @@ async fn check_queries(world: &World) {
         ("query", r#"sum by (__tenant_id__) (sum_over_time({app=~".+"} | json | unwrap n [1h])) == 2"#, "a"),
         ("index/volume", r#"{__tenant_id__=~".+"}"#, "ab"),
     ] {
-        assert_eq!(tenants_of(&ask(world, "a|b", route, query).await["data"]["result"]), expected, "{query}");
+        assert_eq!(tenants_of(&query_as(world, "a|b", route, query).await["data"]["result"]), expected, "{query}");
     }
     let (web, all) = (r#"{app="web"}"#, r#"{app=~".+"}"#);
-    assert_eq!(tenants_of(&ask(world, "a|b", "series", all).await["data"]), "abb");
-    assert_eq!(ask(world, "a|b", "labels", web).await["data"], json!([LABEL, "app", "service_name"]));
-    assert_eq!(ask(world, "a|b", "label/__tenant_id__/values", all).await["data"], json!(["a", "b"]));
-    assert_eq!(ask(world, "a|b", "label/original___tenant_id__/values", all).await["data"], json!(["a"]));
-    assert_eq!(ask(world, "a|b", "index/stats", web).await["streams"], 2);
-    assert_eq!(ask(world, "a|b", "index/stats", r#"{__tenant_id__="b"}"#).await["entries"], 2);
-    assert!(ask(world, "a|b", "detected_labels", web).await.to_string().contains(LABEL));
+    assert_eq!(tenants_of(&query_as(world, "a|b", "series", all).await["data"]), "abb");
+    assert_eq!(query_as(world, "a|b", "labels", web).await["data"], json!([LABEL, "app", "service_name"]));
+    assert_eq!(query_as(world, "a|b", "label/__tenant_id__/values", all).await["data"], json!(["a", "b"]));
+    assert_eq!(query_as(world, "a|b", "label/original___tenant_id__/values", all).await["data"], json!(["a"]));
+    assert_eq!(query_as(world, "a|b", "index/stats", web).await["streams"], 2);
+    assert_eq!(query_as(world, "a|b", "index/stats", r#"{__tenant_id__="b"}"#).await["entries"], 2);
+    assert!(query_as(world, "a|b", "detected_labels", web).await.to_string().contains(LABEL));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_multi_tenant_query_has_the_tenant_label_on_every_route() {
-    check_queries(&started(3, "").await).await;
+    check_queries(&start_with_tenants(3, "").await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sealed_records_have_the_tenant_label_too() {
-    let world = started(1, "[limits]\nhead_age_max = \"1s\"\n").await;
-    wait_until("all records are sealed", SOON, || async {
-        let stats = ask(&world, "a|b", "query_range", r#"{app=~".+"}"#).await["data"]["stats"].take();
+    let world = start_with_tenants(1, "[limits]\nhead_age_max = \"1s\"\n").await;
+    wait_until("all records are sealed", WAIT_TIMEOUT, || async {
+        let stats = query_as(&world, "a|b", "query_range", r#"{app=~".+"}"#).await["data"]["stats"].take();
         let in_head = &stats["ingester"]["store"]["chunk"]["headChunkLines"];
         (in_head == 0).then_some(()).ok_or(stats.to_string())
     })
@@ -100,23 +100,23 @@ async fn sealed_records_have_the_tenant_label_too() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_tenant_query_sees_the_stored_labels() {
-    let world = started(1, "").await;
+    let world = start_with_tenants(1, "").await;
     for tenants in ["b", "b|b"] {
-        assert_eq!(tenants_of(&ask(&world, tenants, "query_range", r#"{app=~".+"}"#).await["data"]["result"]), "-a");
-        assert_eq!(ask(&world, tenants, "labels", "{}").await["data"], json!(["app", "service_name"]));
+        assert_eq!(tenants_of(&query_as(&world, tenants, "query_range", r#"{app=~".+"}"#).await["data"]["result"]), "-a");
+        assert_eq!(query_as(&world, tenants, "labels", "{}").await["data"], json!(["app", "service_name"]));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_multi_tenant_tail_selects_old_and_new_records_by_tenant() {
-    let world = started(1, "").await;
+    let world = start_with_tenants(1, "").await;
     let query = encoded(r#"{app="web", __tenant_id__="b"}"#);
     let url = format!("{}/loki/api/v1/tail/?{query}", world.url(1).replace("http", "ws"));
     let mut request = url.into_client_request().unwrap();
     request.headers_mut().insert("x-scope-orgid", "a|b".parse().unwrap());
     let (mut socket, _) = connect_async(request).await.unwrap();
     let mut next = async || {
-        let frame = timeout(SOON, socket.next()).await.unwrap().unwrap().unwrap();
+        let frame = timeout(WAIT_TIMEOUT, socket.next()).await.unwrap().unwrap().unwrap();
         tenants_of(&serde_json::from_str::<Value>(frame.to_text().unwrap()).unwrap()["streams"])
     };
     assert_eq!(next().await, "b");

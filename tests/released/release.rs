@@ -2,7 +2,7 @@
 //!
 //! Each release has a directory here, named after its commit:
 //!
-//! - `folder.tar.zst`: the data directory and the configuration of a node that was killed.
+//! - `dir.tar.zst`: the data directory and the configuration of a node that was killed.
 //! - `expected.ndjson.zst`: the records of that node.
 //! - `backup.tar.zst`, optional: a backup that the node wrote before it stored its last records.
 //!
@@ -19,12 +19,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
-use millpond::id::Level;
+use millpond::id::ClusterVersion;
 use millpond_actors::host::settings;
-use millpond_actors::testbed::local::Plan;
+use millpond_actors::testbed::local::LocalClusterSpec;
 use serde_json::Value;
 
-use crate::harness::{MILLPOND, SOON, World};
+use crate::harness::{MILLPOND, WAIT_TIMEOUT, TestCluster};
 
 /// A released build and a description of its fixtures.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub struct Release {
     /// The commit, which is also the name of the fixture directory.
     pub commit: &'static str,
     /// The cluster version of a cluster that this release forms.
-    pub level: Level,
+    pub cluster_version: ClusterVersion,
     /// A time shortly after the release stored a request with the idempotency key `release-1`, in seconds since the Unix epoch.
     pub stored_at: i64,
     /// The number of records per shard in the backup, if there is one.
@@ -41,8 +41,8 @@ pub struct Release {
 
 /// All releases, oldest first.
 pub const RELEASES: [Release; 2] = [
-    Release { commit: "d5d95e2", level: Level::FIRST, stored_at: 1_797_895_800, backed_up: None },
-    Release { commit: "08dfb7d", level: Level::ACCESS, stored_at: 1_798_237_500, backed_up: Some([1_500, 2_500]) },
+    Release { commit: "d5d95e2", cluster_version: ClusterVersion::FIRST, stored_at: 1_797_895_800, backed_up: None },
+    Release { commit: "08dfb7d", cluster_version: ClusterVersion::ACCESS, stored_at: 1_798_237_500, backed_up: Some([1_500, 2_500]) },
 ];
 
 fn fixtures() -> PathBuf {
@@ -55,7 +55,7 @@ fn decompress(path: &Path) -> impl Read + use<> {
 }
 
 impl Release {
-    pub fn of(commit: &str) -> &'static Self {
+    pub fn by_commit(commit: &str) -> &'static Self {
         RELEASES.iter().find(|release| release.commit == commit).expect("a commit in `RELEASES`")
     }
 
@@ -80,11 +80,11 @@ impl Release {
         assert!(tar.wait().unwrap().success());
     }
 
-    /// Prepares node 1 with a copy of the release's data directory and configuration, on free ports. [`World::switch_to`] starts it with
+    /// Prepares node 1 with a copy of the release's data directory and configuration, on free ports. [`TestCluster::switch_to`] starts it with
     /// any build.
-    pub fn stored(&self) -> World {
-        let mut world = World::prepare_single(2);
-        let directory = world.folder.path().to_owned();
+    pub fn prepare_node(&self) -> TestCluster {
+        let mut world = TestCluster::prepare_single(2);
+        let directory = world.dir.path().to_owned();
         let free = settings::load(Some(&directory.join("node-1.toml")), |_| {}).unwrap().cluster.nodes.remove(0);
         self.extract("folder.tar.zst", &directory);
         let read = |name: &str| fs::read_to_string(directory.join(name)).unwrap();
@@ -130,13 +130,13 @@ pub fn old_binaries() -> Vec<PathBuf> {
     }
 }
 
-impl World {
+impl TestCluster {
     /// Starts a new cluster that runs `binary`. `adjust` can change the default three-node configuration. For a secure cluster, `binary`
     /// also creates the certificates.
-    pub async fn start_with(binary: &Path, adjust: impl FnOnce(&mut Plan)) -> Self {
-        let mut plan = Plan::three(binary.to_owned(), PathBuf::new());
+    pub async fn start_with(binary: &Path, adjust: impl FnOnce(&mut LocalClusterSpec)) -> Self {
+        let mut plan = LocalClusterSpec::three(binary.to_owned(), PathBuf::new());
         adjust(&mut plan);
-        let mut world = Self::of(plan);
+        let mut world = Self::from_spec(plan);
         world.start_all().await;
         world
     }
@@ -145,7 +145,7 @@ impl World {
     pub async fn switch_to(&mut self, id: u64, binary: &Path) {
         let node = self.cluster.node(id);
         if node.is_running() {
-            let status = node.terminate(SOON).await.unwrap();
+            let status = node.terminate(WAIT_TIMEOUT).await.unwrap();
             assert!(status.success(), "{status}: {}", node.log_tail());
         }
         binary.clone_into(&mut node.executable);

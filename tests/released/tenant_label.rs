@@ -2,7 +2,7 @@
 
 use hyper::Method;
 
-use crate::harness::{SOON, World, wait_until};
+use crate::harness::{WAIT_TIMEOUT, TestCluster, wait_until};
 use crate::release::{Release, this_build};
 use crate::{JSON, PUSH, streams};
 
@@ -11,9 +11,9 @@ const ALL: &str = "query_range?query=%7Bapp%3D~%22.%2B%22%7D";
 const BY_TENANT: [&str; 2] = ["query_range?query=%7B__tenant_id__%3D%22a%22%7D", "label/__tenant_id__/values"];
 
 /// Queries both tenants, and retries until every shard has a leader. Returns the status and the body.
-async fn search(world: &World, id: u64, path: &str) -> (u16, String) {
+async fn search(world: &TestCluster, id: u64, path: &str) -> (u16, String) {
     let url = format!("{}/loki/api/v1/{path}", world.url(id));
-    wait_until("the query gets a status other than 503", SOON, || async {
+    wait_until("the query gets a status other than 503", WAIT_TIMEOUT, || async {
         let answer = world.client.request(Method::GET, &url, &[("x-scope-orgid", "a|b")], "".into()).await.unwrap();
         if answer.status == 503 { Err(answer.text()) } else { Ok((answer.status.as_u16(), answer.text())) }
     })
@@ -23,8 +23,8 @@ async fn search(world: &World, id: u64, path: &str) -> (u16, String) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
 async fn the_tenant_label_is_rejected_until_the_upgrade_is_finished() {
-    let old = Release::of("08dfb7d").binary();
-    let mut world = World::start_with(&old, |plan| plan.shards = 4).await;
+    let old = Release::by_commit("08dfb7d").binary();
+    let mut world = TestCluster::start_with(&old, |plan| plan.shards = 4).await;
     for tenant in ["a", "b"] {
         let push = streams((0..20).map(|at| format!("app-{tenant}{at}")));
         assert_eq!(world.post_with(1, PUSH, &[JSON, ("x-scope-orgid", tenant)], push).await.status, 204);
@@ -40,7 +40,7 @@ async fn the_tenant_label_is_rejected_until_the_upgrade_is_finished() {
             assert!(status == 409 && text.contains("upgrade finish"), "{path}: {status} {text}");
         }
     }
-    wait_until("the label is available", SOON, || async {
+    wait_until("the label is available", WAIT_TIMEOUT, || async {
         let finished = world.post_with(1, "/api/v1/upgrade/finish", &[JSON], "{}").await;
         let (_, text) = search(&world, 2, BY_TENANT[0]).await;
         (text.matches(LABEL).count() == 20).then_some(()).ok_or(format!("{}; {text}", finished.text()))

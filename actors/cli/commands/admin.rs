@@ -12,39 +12,39 @@ use millpond_api::nodes::{ClusterReport, MemberReport};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::width::{columns, filled};
-use super::{NodesArgs, ask, silence};
+use super::width::{display_width, pad_right};
+use super::{NodesArgs, fetch_json, describe_no_response};
 
 /// Timeout for a change to be committed. Longer than the node's own timeout, so that the node's error is shown.
-const PATIENCE: Duration = Duration::from_secs(15);
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Posts a change to each node until one responds, and returns the response body.
 ///
 /// Retrying is safe: a repeated change is idempotent or rejected. A 503 means that nothing was changed, so the next node is tried.
 pub(crate) async fn post(nodes: &NodesArgs, path: &str, body: &Value) -> Result<Bytes> {
-    let client = nodes.client(PATIENCE)?;
-    let (mut silent, mut unavailable) = (Vec::new(), None);
+    let client = nodes.client(CHANGE_TIMEOUT)?;
+    let (mut unreachable, mut unavailable) = (Vec::new(), None);
     for node in nodes.urls() {
         let url = format!("{node}{path}");
         match client.post_json(&url, body).await {
             Ok(answer) if answer.status.is_success() => return Ok(answer.body),
             Ok(answer) if answer.status == StatusCode::SERVICE_UNAVAILABLE => unavailable = Some(answer.text()),
             Ok(answer) => bail!("{}", answer.text()),
-            Err(error) => silent.push(silence(&node, &error)),
+            Err(error) => unreachable.push(describe_no_response(&node, &error)),
         }
     }
-    let silent = silent.join("; ");
+    let unreachable = unreachable.join("; ");
     match unavailable {
-        Some(why) if silent.is_empty() => bail!("{why}"),
-        Some(why) => bail!("{why}; other nodes did not respond and may have applied the change: {silent}"),
-        None => bail!("no node responded; the change may still have been applied: {silent}"),
+        Some(why) if unreachable.is_empty() => bail!("{why}"),
+        Some(why) => bail!("{why}; other nodes did not respond and may have applied the change: {unreachable}"),
+        None => bail!("no node responded; the change may still have been applied: {unreachable}"),
     }
 }
 
 /// Returns the cluster state as seen by the first node that responds.
 pub(crate) async fn cluster(nodes: &NodesArgs) -> Result<ClusterReport> {
-    ask(nodes, "/api/v1/nodes").await
+    fetch_json(nodes, "/api/v1/nodes").await
 }
 
 pub(crate) fn member(cluster: &ClusterReport, node: u64) -> Result<&MemberReport> {
@@ -53,14 +53,14 @@ pub(crate) fn member(cluster: &ClusterReport, node: u64) -> Result<&MemberReport
 }
 
 /// Describes a replica move and its progress in one line.
-pub(crate) fn move_words(MoveReport { id, shard, from, to, why, stage, .. }: &MoveReport) -> String {
-    let place = |what: &str, node: &Option<_>| node.map_or(String::new(), |node| format!(" {what} node {node}"));
-    format!("move {id} of {shard}{}{} ({why}): {stage}", place("from", from), place("to", to))
+pub(crate) fn describe_move(MoveReport { id, shard, from, to, why, stage, .. }: &MoveReport) -> String {
+    let position = |what: &str, node: &Option<_>| node.map_or(String::new(), |node| format!(" {what} node {node}"));
+    format!("move {id} of {shard}{}{} ({why}): {stage}", position("from", from), position("to", to))
 }
 
 /// The result of one poll, with a message for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Look {
+pub(crate) enum PollStatus {
     Done(String),
     Wait(String),
     /// The awaited state can no longer be reached.
@@ -68,7 +68,7 @@ pub(crate) enum Look {
 }
 
 /// Asks the user to confirm a dangerous operation. Skips the prompt if `yes` is set or standard input is not a terminal.
-pub(crate) fn agreed(yes: bool, danger: &str) -> Result<()> {
+pub(crate) fn confirm(yes: bool, danger: &str) -> Result<()> {
     if yes || !std::io::stdin().is_terminal() {
         return Ok(());
     }
@@ -80,66 +80,66 @@ pub(crate) fn agreed(yes: bool, danger: &str) -> Result<()> {
 }
 
 /// Polls until done, failed or timed out, showing progress on a terminal. Errors are retried, because nodes may be restarting.
-pub(crate) async fn wait(patience: Option<Duration>, mut look: impl AsyncFnMut() -> Result<Look>) -> Result<String> {
+pub(crate) async fn wait(timeout: Option<Duration>, mut poll: impl AsyncFnMut() -> Result<PollStatus>) -> Result<String> {
     let bar = ProgressBar::new_spinner();
     bar.set_style(ProgressStyle::with_template("{spinner} {elapsed} {msg}").expect("a valid template"));
     let began = Instant::now();
     loop {
-        let said = match look().await {
-            Ok(Look::Done(said)) => {
+        let message = match poll().await {
+            Ok(PollStatus::Done(message)) => {
                 bar.finish_and_clear();
-                return Ok(said);
+                return Ok(message);
             }
-            Ok(Look::Failed(said)) => {
+            Ok(PollStatus::Failed(message)) => {
                 bar.finish_and_clear();
-                bail!("{said}");
+                bail!("{message}");
             }
-            Ok(Look::Wait(said)) => said,
+            Ok(PollStatus::Wait(message)) => message,
             Err(error) => format!("{error:#}"),
         };
-        if let Some(patience) = patience.filter(|patience| began.elapsed() >= *patience) {
+        if let Some(timeout) = timeout.filter(|timeout| began.elapsed() >= *timeout) {
             bar.finish_and_clear();
-            bail!("timed out after {} s: {said}", patience.as_secs());
+            bail!("timed out after {} s: {message}", timeout.as_secs());
         }
-        bar.set_message(said);
+        bar.set_message(message);
         bar.tick();
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Formats rows as a table. Each column is as wide as its longest cell.
 pub(crate) fn table(rows: &[Vec<String>]) -> Vec<String> {
     let many = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| columns(cell)).max();
+    let width = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| display_width(cell)).max();
     let widths: Vec<usize> = (0..many).map(|column| width(column).unwrap_or(0)).collect();
     let line = |row: &Vec<String>| {
-        let cells = row.iter().zip(&widths).map(|(cell, width)| filled(cell, *width));
+        let cells = row.iter().zip(&widths).map(|(cell, width)| pad_right(cell, *width));
         cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
     };
     rows.iter().map(line).collect()
 }
 
-/// Drops the columns named in `spared`, in order, until the table fits in `width`. The first row is the header.
-pub(crate) fn fitting(mut rows: Vec<Vec<String>>, spared: &[&str], width: Option<usize>) -> Vec<Vec<String>> {
+/// Drops the columns named in `optional_columns`, in order, until the table fits in `width`. The first row is the header.
+pub(crate) fn fit_columns(mut rows: Vec<Vec<String>>, optional_columns: &[&str], width: Option<usize>) -> Vec<Vec<String>> {
     let Some(width) = width else { return rows };
-    for name in spared {
-        if table(&rows).iter().all(|line| columns(line) <= width) {
+    for name in optional_columns {
+        if table(&rows).iter().all(|line| display_width(line) <= width) {
             break;
         }
-        let place = rows.first().and_then(|head| head.iter().position(|title| title == name));
-        if let Some(place) = place {
-            rows.iter_mut().for_each(|row| drop(row.remove(place)));
+        let position = rows.first().and_then(|header| header.iter().position(|title| title == name));
+        if let Some(position) = position {
+            rows.iter_mut().for_each(|row| drop(row.remove(position)));
         }
     }
     rows
 }
 
 /// Prints `value` if `json` is set, and the message otherwise.
-pub(crate) fn told(json: bool, value: &Value, words: &str) -> Result<()> {
+pub(crate) fn print_result(json: bool, value: &Value, message: &str) -> Result<()> {
     if json {
         say!("{value}")?;
     } else {
-        say!("{words}")?;
+        say!("{message}")?;
     }
     Ok(())
 }
@@ -152,7 +152,7 @@ pub(crate) mod tests {
     use super::*;
 
     /// Returns an active, connected member with the given number of replicas.
-    pub(crate) fn a_member(node: u64, replicas: usize) -> MemberReport {
+    pub(crate) fn test_member(node: u64, replicas: usize) -> MemberReport {
         MemberReport {
             node: NodeId(node),
             name: None,
@@ -173,7 +173,7 @@ pub(crate) mod tests {
         }
     }
 
-    pub(crate) fn a_cluster(nodes: Vec<MemberReport>) -> ClusterReport {
+    pub(crate) fn test_cluster(nodes: Vec<MemberReport>) -> ClusterReport {
         let (cluster, moves) = (Some("c".to_owned()), Vec::new());
         ClusterReport {
             seen_from: NodeId(1),
@@ -197,7 +197,7 @@ pub(crate) mod tests {
     fn optional_columns_are_dropped_on_a_narrow_terminal() {
         let rows =
             || ["ID NAME LONG", "1 日本 xxxxxxxx"].map(|row| row.split(' ').map(str::to_owned).collect()).to_vec();
-        let shown = |width| table(&fitting(rows(), &["LONG", "NAME"], width));
+        let shown = |width| table(&fit_columns(rows(), &["LONG", "NAME"], width));
         assert_eq!(shown(None), ["ID  NAME  LONG", "1   日本  xxxxxxxx"]);
         assert_eq!(shown(Some(18)), shown(None));
         assert_eq!(shown(Some(17)), ["ID  NAME", "1   日本"]);
@@ -206,7 +206,7 @@ pub(crate) mod tests {
 
     #[test]
     fn looking_up_an_unknown_node_is_an_error() {
-        let cluster = a_cluster(vec![a_member(2, 1)]);
+        let cluster = test_cluster(vec![test_member(2, 1)]);
         assert_eq!(member(&cluster, 2).unwrap().replicas, 1);
         assert!(member(&cluster, 7).unwrap_err().to_string().starts_with("node 7 is not a member"));
     }

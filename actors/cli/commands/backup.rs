@@ -12,30 +12,30 @@ use clap::{Args as ClapArgs, Subcommand};
 use futures_util::stream::{self, StreamExt};
 use hyper::StatusCode;
 use indicatif::{ProgressBar, ProgressStyle};
-use millpond::backup::{Manifest, SegmentEntry, SegmentImage};
+use millpond::backup::{BackupManifest, SegmentEntry, SegmentImage};
 use millpond::config::StoreUrl;
 use millpond::id::ShardId;
-use millpond_actors::backup::store::Store;
-use millpond_actors::moment;
-use millpond_api::backup::{BackupBegun, BackupReport, BackupRequest, Counts};
+use millpond_actors::backup::store::BackupStore;
+use millpond_actors::timestamp;
+use millpond_api::backup::{BackupStarted, BackupReport, BackupRequest, BackupCounts};
 use millpond_client::http::Client;
 
-use super::admin::{fitting, table};
+use super::admin::{fit_columns, table};
 use super::screen::Screen;
-use super::{NodesArgs, counted, first_answer, human_bytes, silence, unanswered};
+use super::{NodesArgs, pluralize, fetch_with_node, human_bytes, describe_no_response, no_response_error};
 
 /// Interval between polls of the backup's progress.
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the node running the backup may be unreachable before the command fails.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
-const ASK: Duration = Duration::from_secs(5);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of segments verified concurrently. Each is held in memory in full.
-const VERIFY_AT_ONCE: usize = 2;
-const HEAD: [&str; 8] = ["BACKUP", "BEGAN", "TOOK", "CLUSTER", "SHARDS", "SEGMENTS", "RECORDS", "BYTES"];
+const VERIFY_CONCURRENCY: usize = 2;
+const HEADER: [&str; 8] = ["BACKUP", "BEGAN", "TOOK", "CLUSTER", "SHARDS", "SEGMENTS", "RECORDS", "BYTES"];
 /// Columns to drop on a narrow terminal, in order.
-const SPARED: [&str; 6] = ["BEGAN", "SHARDS", "TOOK", "SEGMENTS", "CLUSTER", "BYTES"];
+const OPTIONAL_COLUMNS: [&str; 6] = ["BEGAN", "SHARDS", "TOOK", "SEGMENTS", "CLUSTER", "BYTES"];
 /// Interval between progress lines if standard error is not a terminal.
-const PLAIN_EVERY: Duration = Duration::from_secs(5);
+const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Back up the cluster to a directory or an S3 bucket
 #[derive(ClapArgs, Debug)]
@@ -101,39 +101,39 @@ pub(super) fn store_argument(text: &str) -> Result<StoreUrl, String> {
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     match args.command {
-        Command::Run { url, nodes } => make(url, &nodes).await,
+        Command::Run { url, nodes } => create_backup(url, &nodes).await,
         Command::List { url, json } => list(&url, json).await,
         Command::Verify { url, backup } => verify(&url, backup).await,
     }
 }
 
-async fn make(url: Option<StoreUrl>, nodes: &NodesArgs) -> Result<ExitCode> {
-    let client = nodes.client(ASK)?;
-    let (node, report) = first_answer(nodes, "/api/v1/backup").await?;
-    let asked = format!("{node}/api/v1/backup");
+async fn create_backup(url: Option<StoreUrl>, nodes: &NodesArgs) -> Result<ExitCode> {
+    let client = nodes.client(REQUEST_TIMEOUT)?;
+    let (node, report) = fetch_with_node(nodes, "/api/v1/backup").await?;
+    let endpoint = format!("{node}/api/v1/backup");
     let report: BackupReport = serde_json::from_slice(&report).context("unexpected response")?;
     let url = match url {
         Some(url) => url.to_string(),
         None => report.schedule.context("the cluster has no backup schedule: pass the URL of a backup store")?,
     };
     let body = serde_json::to_value(BackupRequest { url: url.clone() })?;
-    let answer = client.post_json(&asked, &body).await;
-    let answer = answer.map_err(|error| unanswered(&[silence(&node, &error)]))?;
+    let answer = client.post_json(&endpoint, &body).await;
+    let answer = answer.map_err(|error| no_response_error(&[describe_no_response(&node, &error)]))?;
     if answer.status != StatusCode::ACCEPTED {
-        bail!("{asked}: {}: {}", answer.status, answer.text());
+        bail!("{endpoint}: {}: {}", answer.status, answer.text());
     }
-    let BackupBegun { id } = serde_json::from_slice(&answer.body).context("unexpected response")?;
-    let mut progress = Progress::new(&format!("backup {id}"));
-    let mut heard = Instant::now();
+    let BackupStarted { id } = serde_json::from_slice(&answer.body).context("unexpected response")?;
+    let mut progress = ProgressReporter::new(&format!("backup {id}"));
+    let mut last_response = Instant::now();
     loop {
-        match report_of(&client, &asked).await {
+        match fetch_report(&client, &endpoint).await {
             Ok(report) => {
-                heard = Instant::now();
+                last_response = Instant::now();
                 if let Some(ended) = report.last.filter(|last| last.id == id) {
                     progress.end();
                     return match ended.error {
                         None => {
-                            say!("{}", made(&id, &ended.url, &ended.counts))?;
+                            say!("{}", backup_summary(&id, &ended.url, &ended.counts))?;
                             Ok(ExitCode::SUCCESS)
                         }
                         Some(error) => Err(anyhow!("backup {id}: {error}")),
@@ -141,16 +141,16 @@ async fn make(url: Option<StoreUrl>, nodes: &NodesArgs) -> Result<ExitCode> {
                 }
                 let running = report.running.filter(|running| running.id == id);
                 let counts = running.context("the node restarted and the backup was aborted; run it again")?.counts;
-                progress.show(counts.bytes_uploaded + counts.bytes_reused, counts.bytes, &shards_of(&counts));
+                progress.show(counts.bytes_uploaded + counts.bytes_reused, counts.bytes, &shard_progress(&counts));
             }
-            Err(error) if heard.elapsed() > SILENCE_MAX => return Err(error),
+            Err(error) if last_response.elapsed() > UNREACHABLE_TIMEOUT => return Err(error),
             Err(_) => {}
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn report_of(client: &Client, url: &str) -> Result<BackupReport> {
+async fn fetch_report(client: &Client, url: &str) -> Result<BackupReport> {
     let answer = client.get(url).await?;
     if !answer.status.is_success() {
         bail!("{url}: {}: {}", answer.status, answer.text());
@@ -158,11 +158,11 @@ async fn report_of(client: &Client, url: &str) -> Result<BackupReport> {
     serde_json::from_slice(&answer.body).with_context(|| format!("{url}: unexpected response"))
 }
 
-fn shards_of(counts: &Counts) -> String {
+fn shard_progress(counts: &BackupCounts) -> String {
     format!("{} of {} shards", counts.shards_done, counts.shards)
 }
 
-fn made(id: &str, url: &str, counts: &Counts) -> String {
+fn backup_summary(id: &str, url: &str, counts: &BackupCounts) -> String {
     let elsewhere = match counts.segments_elsewhere {
         0 => String::new(),
         count => format!("; {count} read from other replicas because the leader had no intact copy"),
@@ -179,15 +179,15 @@ fn made(id: &str, url: &str, counts: &Counts) -> String {
 }
 
 async fn list(url: &StoreUrl, json: bool) -> Result<ExitCode> {
-    let store = Store::open(url)?;
+    let store = BackupStore::open(url)?;
     let ids = store.backups().await?;
     if ids.is_empty() {
         eprintln!("no backups found in {url}");
     }
-    let (mut wrong, mut rows) = (false, vec![HEAD.map(str::to_owned).to_vec()]);
+    let (mut wrong, mut rows) = (false, vec![HEADER.map(str::to_owned).to_vec()]);
     for id in ids {
         match store.manifest(&id).await {
-            Ok(manifest) if json => say!("{}", in_json(&manifest))?,
+            Ok(manifest) if json => say!("{}", manifest_json(&manifest))?,
             Ok(manifest) => rows.push(row(&manifest)),
             Err(error) => {
                 wrong = true;
@@ -196,17 +196,17 @@ async fn list(url: &StoreUrl, json: bool) -> Result<ExitCode> {
         }
     }
     if rows.len() > 1 {
-        let lines = table(&fitting(rows, &SPARED, Screen::stdout().width()));
+        let lines = table(&fit_columns(rows, &OPTIONAL_COLUMNS, Screen::stdout().width()));
         lines.iter().try_for_each(|line| say!("{line}"))?;
     }
     Ok(if wrong { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-fn row(manifest: &Manifest) -> Vec<String> {
+fn row(manifest: &BackupManifest) -> Vec<String> {
     let took = Duration::from_nanos(u64::try_from(manifest.ended - manifest.began).unwrap_or(0));
     vec![
         manifest.id.clone(),
-        moment::format(manifest.began),
+        timestamp::format(manifest.began),
         format!("{:.1} s", took.as_secs_f64()),
         format!("{} ({:08x})", manifest.name, manifest.cluster >> 96),
         manifest.shards.len().to_string(),
@@ -216,11 +216,11 @@ fn row(manifest: &Manifest) -> Vec<String> {
     ]
 }
 
-fn in_json(manifest: &Manifest) -> serde_json::Value {
+fn manifest_json(manifest: &BackupManifest) -> serde_json::Value {
     serde_json::json!({
         "id": manifest.id,
-        "began": moment::format(manifest.began),
-        "ended": moment::format(manifest.ended),
+        "began": timestamp::format(manifest.began),
+        "ended": timestamp::format(manifest.ended),
         "cluster": manifest.cluster().to_string(),
         "name": manifest.name,
         "shards": manifest.shards.len(),
@@ -231,7 +231,7 @@ fn in_json(manifest: &Manifest) -> serde_json::Value {
 }
 
 /// Returns the manifest of the given backup, or of the newest one.
-pub(super) async fn chosen(store: &Store, url: &StoreUrl, backup: Option<String>) -> Result<Manifest> {
+pub(super) async fn select_manifest(store: &BackupStore, url: &StoreUrl, backup: Option<String>) -> Result<BackupManifest> {
     let id = match backup {
         Some(id) => id,
         None => store.backups().await?.pop().with_context(|| format!("no backups found in {url}"))?,
@@ -240,23 +240,23 @@ pub(super) async fn chosen(store: &Store, url: &StoreUrl, backup: Option<String>
 }
 
 async fn verify(url: &StoreUrl, backup: Option<String>) -> Result<ExitCode> {
-    let store = Store::open(url)?;
-    let manifest = chosen(&store, url, backup).await?;
+    let store = BackupStore::open(url)?;
+    let manifest = select_manifest(&store, url, backup).await?;
     // Two shards of a healthy cluster never share a segment, but if they do, it is read only once.
     let segments: BTreeMap<String, (ShardId, SegmentEntry)> =
         manifest.segments().map(|(shard, entry)| (entry.object(), (shard, *entry))).collect();
-    let mut progress = Progress::new(&format!("verify {}", manifest.id));
+    let mut progress = ProgressReporter::new(&format!("verify {}", manifest.id));
     let (mut bytes, mut records) = (0, 0);
     let mut wrong = Vec::new();
     let checks = segments.values().map(|(shard, entry)| check(&store, *shard, *entry));
-    let mut checks = stream::iter(checks).buffer_unordered(VERIFY_AT_ONCE);
+    let mut checks = stream::iter(checks).buffer_unordered(VERIFY_CONCURRENCY);
     while let Some((shard, entry, outcome)) = checks.next().await {
         bytes += entry.bytes;
         match outcome {
             Ok(found) => records += found,
             Err(error) => {
                 let what = format!("{shard}, offsets {} to {}: {error:#}", entry.from, entry.to);
-                progress.say(&what);
+                progress.println(&what);
                 wrong.push(what);
             }
         }
@@ -265,7 +265,7 @@ async fn verify(url: &StoreUrl, backup: Option<String>) -> Result<ExitCode> {
     progress.end();
     let (id, count) = (&manifest.id, segments.len());
     if wrong.is_empty() {
-        let (count, records) = (counted(count as u64, "segments"), counted(records, "records"));
+        let (count, records) = (pluralize(count as u64, "segments"), pluralize(records, "records"));
         say!("backup {id} is intact: {count}, {records}, {}", human_bytes(bytes))?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -274,7 +274,7 @@ async fn verify(url: &StoreUrl, backup: Option<String>) -> Result<ExitCode> {
 }
 
 /// Downloads and decodes a segment, and returns its record count.
-async fn check(store: &Store, shard: ShardId, entry: SegmentEntry) -> (ShardId, SegmentEntry, Result<u64>) {
+async fn check(store: &BackupStore, shard: ShardId, entry: SegmentEntry) -> (ShardId, SegmentEntry, Result<u64>) {
     let outcome = async {
         let bytes = store.segment(&entry).await?;
         let decoded = tokio::task::spawn_blocking(move || {
@@ -287,13 +287,13 @@ async fn check(store: &Store, shard: ShardId, entry: SegmentEntry) -> (ShardId, 
 }
 
 /// Reports progress on standard error: as a bar on a terminal, otherwise as periodic lines.
-pub(super) struct Progress {
+pub(super) struct ProgressReporter {
     title: String,
     bar: Option<ProgressBar>,
     shown: Instant,
 }
 
-impl Progress {
+impl ProgressReporter {
     pub(super) fn new(title: &str) -> Self {
         let bar = std::io::stderr().is_terminal().then(|| {
             let bar = ProgressBar::new(0);
@@ -308,19 +308,19 @@ impl Progress {
         Self { title: title.to_owned(), bar, shown: Instant::now() }
     }
 
-    pub(super) fn show(&mut self, done: u64, all: u64, said: &str) {
+    pub(super) fn show(&mut self, done: u64, all: u64, message: &str) {
         if let Some(bar) = &self.bar {
             bar.set_length(all);
             bar.set_position(done);
-            bar.set_message(said.to_owned());
-        } else if self.shown.elapsed() >= PLAIN_EVERY {
+            bar.set_message(message.to_owned());
+        } else if self.shown.elapsed() >= PROGRESS_LINE_INTERVAL {
             self.shown = Instant::now();
-            eprintln!("{}: {} of {}, {said}", self.title, human_bytes(done), human_bytes(all));
+            eprintln!("{}: {} of {}, {message}", self.title, human_bytes(done), human_bytes(all));
         }
     }
 
     /// Prints a line above the progress bar.
-    pub(super) fn say(&self, line: &str) {
+    pub(super) fn println(&self, line: &str) {
         match &self.bar {
             Some(bar) => bar.suspend(|| eprintln!("{line}")),
             None => eprintln!("{line}"),

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use clap::Args as ClapArgs;
 use hyper::{Method, StatusCode};
 
-use super::{NodesArgs, silence, unanswered};
+use super::{NodesArgs, describe_no_response, no_response_error};
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Make an actor panic, to test its supervision
 #[derive(ClapArgs, Debug)]
@@ -36,9 +36,9 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     // Do not fail over: an actor with the same name on another node is a different actor.
     let node = args.nodes.urls().into_iter().next().context("no node URL was given")?;
-    let url = format!("{node}/api/v1/tree/{}/crash", path_part(&args.actor));
-    let answer = args.nodes.client(PATIENCE)?.request(Method::POST, &url, &[], Bytes::new()).await;
-    let answer = answer.map_err(|error| unanswered(&[silence(&node, &error)]))?;
+    let url = format!("{node}/api/v1/tree/{}/crash", encode_path_segment(&args.actor));
+    let answer = args.nodes.client(REQUEST_TIMEOUT)?.request(Method::POST, &url, &[], Bytes::new()).await;
+    let answer = answer.map_err(|error| no_response_error(&[describe_no_response(&node, &error)]))?;
     if answer.status != StatusCode::ACCEPTED {
         bail!("{}", answer.text());
     }
@@ -51,7 +51,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 }
 
 /// Percent-encodes a name as a single URL path segment.
-fn path_part(name: &str) -> String {
+fn encode_path_segment(name: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
     name.bytes().map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
 }
@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn an_actor_name_is_encoded_as_one_path_segment() {
-        assert_eq!(path_part("shard-3/replica"), "shard-3%2Freplica");
-        assert_eq!(path_part("a b?#é"), "a%20b%3F%23%C3%A9");
+        assert_eq!(encode_path_segment("shard-3/replica"), "shard-3%2Freplica");
+        assert_eq!(encode_path_segment("a b?#é"), "a%20b%3F%23%C3%A9");
     }
 }

@@ -45,25 +45,25 @@ pub(crate) struct RecordsArgs {
 
 impl RecordsArgs {
     /// Returns the nodes, with the selected tenant added to the credentials.
-    pub(crate) fn chosen(&self) -> NodesArgs {
-        let tenant = self.tenant.clone().or_else(|| variable("MILLPOND_TENANT"));
-        self.nodes.showing(|credentials| CredentialsArgs { tenant, ..credentials })
+    pub(crate) fn nodes_with_tenant(&self) -> NodesArgs {
+        let tenant = self.tenant.clone().or_else(|| env_value("MILLPOND_TENANT"));
+        self.nodes.map_credentials(|credentials| CredentialsArgs { tenant, ..credentials })
     }
 }
 
 /// Returns the value of an environment variable. An empty value counts as unset.
-fn variable(name: &str) -> Option<String> {
+fn env_value(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 fn file(chosen: Option<&Path>, name: &str) -> Option<PathBuf> {
-    chosen.map(Path::to_owned).or_else(|| variable(name).map(PathBuf::from))
+    chosen.map(Path::to_owned).or_else(|| env_value(name).map(PathBuf::from))
 }
 
 impl CredentialsArgs {
     /// Loads the credentials. TLS is configured only if `of_tls` is set.
-    pub(crate) fn read(&self, of_tls: bool) -> Result<Credentials> {
-        let mut credentials = if of_tls { Credentials::new(self.tls()?) } else { Credentials::default() };
+    pub(crate) fn read(&self, use_tls: bool) -> Result<Credentials> {
+        let mut credentials = if use_tls { Credentials::new(self.tls()?) } else { Credentials::default() };
         if let Some(token) = self.token()? {
             credentials = credentials.token(token.trim()).context("the token contains invalid characters")?;
         }
@@ -78,9 +78,9 @@ impl CredentialsArgs {
         let read = |path: PathBuf| fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()));
         match &self.token_file {
             Some(path) => read(path.clone()).map(Some),
-            None => match variable("MILLPOND_TOKEN") {
+            None => match env_value("MILLPOND_TOKEN") {
                 Some(token) => Ok(Some(token)),
-                None => variable("MILLPOND_TOKEN_FILE").map(PathBuf::from).map(read).transpose(),
+                None => env_value("MILLPOND_TOKEN_FILE").map(PathBuf::from).map(read).transpose(),
             },
         }
     }
@@ -89,12 +89,12 @@ impl CredentialsArgs {
         let authority = file(self.authority.as_deref(), "MILLPOND_AUTHORITY");
         let certificate = file(self.certificate.as_deref(), "MILLPOND_CERTIFICATE");
         let key = file(self.key.as_deref(), "MILLPOND_KEY");
-        let shows = match (&certificate, &key) {
+        let client_certificate = match (&certificate, &key) {
             (Some(certificate), Some(key)) => Some((certificate.as_path(), key.as_path())),
             (None, None) => None,
             (Some(_), None) => bail!("a client certificate requires its private key: pass --key"),
             (None, Some(_)) => bail!("a private key requires its certificate: pass --certificate"),
         };
-        Ok(tls::client_config(authority.as_deref(), shows)?)
+        Ok(tls::client_config(authority.as_deref(), client_certificate)?)
     }
 }

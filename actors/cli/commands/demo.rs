@@ -22,37 +22,37 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args as ClapArgs;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressStyle};
-use millpond_actors::testbed::local::{LocalCluster, Plan, wait_ready};
-use millpond_actors::testbed::observe::{self, ObserveError, RecordView, ShardView, Source};
+use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec, wait_ready};
+use millpond_actors::testbed::observe::{self, ObserveError, RecordView, ShardView, ReadSource};
 use millpond_client::http::Client;
-use millpond_client::input::{self, Generator, Line};
+use millpond_client::input::{self, LineGenerator, Line};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::traffic::{Found, Pressure, Traffic};
-use super::whole::{Glance, Restored, restored};
+use super::traffic::{ReadBackResult, LoadProfile, Traffic};
+use super::replication_status::{ReplicationSnapshot, ReplicationRecovery, wait_until_replicated};
 use super::{human_bytes, token};
 
 /// Timeout for a node to become ready.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for one attempt. A node responds with 504 before it expires.
-const ATTEMPT: Duration = Duration::from_secs(15);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a request is retried. Longer than any election.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time allowed for responses already in transit when a node is frozen.
 const IN_TRANSIT: Duration = Duration::from_millis(20);
 /// Timeout for finding a shard with requests in flight. At full speed this takes milliseconds.
-const CATCH_WITHIN: Duration = Duration::from_secs(10);
+const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(10);
 /// With `--lose-node`, how long a node may be down before its replicas are rebuilt elsewhere.
 const GRACE: Duration = Duration::from_secs(5);
 /// Timeout for every shard to have three replicas again.
-const RESTORED_WITHIN: Duration = Duration::from_secs(300);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(300);
 const SHARDS: u32 = 16;
-const COPIES: usize = 3;
+const REPLICATION_FACTOR: usize = 3;
 /// Number of shards read back concurrently, so that nodes keep reading while records are compared.
-const READ_AT_ONCE: usize = 4;
+const READ_CONCURRENCY: usize = 4;
 /// Timeout for reading back one shard, allowing for a leader change.
-const READ_WITHIN: Duration = Duration::from_secs(60);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Minimum and maximum amount of text to take from `/var/log`.
 const VAR_LOG_BYTES: std::ops::RangeInclusive<usize> = 64 << 10..=16 << 20;
 /// Maximum amount of text to read from `--input`.
@@ -98,45 +98,45 @@ pub(crate) struct Args {
     secure: bool,
     /// Directory for data, configuration and node logs; defaults to a temporary directory
     #[arg(long, value_name = "DIR")]
-    folder: Option<PathBuf>,
+    dir: Option<PathBuf>,
 }
 
 /// Details of the node kill, for the summary.
-struct Kill {
+struct NodeKill {
     node: u64,
     shard: u32,
-    unanswered: usize,
-    led: BTreeSet<u32>,
+    in_flight: usize,
+    led_shards: BTreeSet<u32>,
     at: Instant,
 }
 
 /// The demo's working directory. A temporary one is removed if the demo succeeds.
-struct Folder {
+struct DemoDir {
     path: PathBuf,
     temporary: bool,
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     ensure!(!args.lose_node || args.nodes > 3, "--lose-node requires at least 4 nodes: add --nodes 4");
-    let folder = make_folder(&args)?;
-    let kept = || format!("configuration, data and logs are in {}", folder.path.display());
+    let dir = create_demo_dir(&args)?;
+    let kept = || format!("configuration, data and logs are in {}", dir.path.display());
     let played = tokio::select! {
-        played = play(&args, &folder.path) => played.with_context(kept)?,
+        played = run_demo(&args, &dir.path) => played.with_context(kept)?,
         interrupted = tokio::signal::ctrl_c() => {
             interrupted.context("waiting for Ctrl-C")?;
-            folder.clear()?;
+            dir.clear()?;
             bail!("interrupted; the nodes were stopped");
         }
     };
     let (good, cluster) = played;
     if args.keep {
-        invite(&cluster, args.secure.then_some(&folder.path));
+        print_web_ui_hint(&cluster, args.secure.then_some(&dir.path));
         tell!("the cluster is still running; {}; press Ctrl-C to stop it", kept());
         tokio::signal::ctrl_c().await.context("waiting for Ctrl-C")?;
     }
     drop(cluster);
     if good {
-        folder.clear()?;
+        dir.clear()?;
         return Ok(ExitCode::SUCCESS);
     }
     eprintln!("{}", kept());
@@ -144,16 +144,16 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 }
 
 /// Prints the URL of the web UI and, for a secured cluster, how to sign in.
-fn invite(cluster: &LocalCluster, secured: Option<&PathBuf>) {
+fn print_web_ui_hint(cluster: &LocalCluster, secured: Option<&PathBuf>) {
     let Some(node) = cluster.nodes.iter().find(|node| node.is_running()) else { return };
     tell!("view the supervision trees and search the records at {}/", node.url);
-    if let Some(folder) = secured {
-        tell!("  add this CA certificate to your browser: {}", folder.join("tls/authority.pem").display());
+    if let Some(dir) = secured {
+        tell!("  add this CA certificate to your browser: {}", dir.join("tls/authority.pem").display());
         tell!("  sign in with the token in {}", node.data.join("admin.key").display());
     }
 }
 
-impl Folder {
+impl DemoDir {
     /// Removes the directory if it is temporary.
     fn clear(&self) -> Result<()> {
         if self.temporary {
@@ -163,46 +163,46 @@ impl Folder {
     }
 }
 
-fn make_folder(args: &Args) -> Result<Folder> {
-    let (path, temporary) = match &args.folder {
+fn create_demo_dir(args: &Args) -> Result<DemoDir> {
+    let (path, temporary) = match &args.dir {
         Some(path) => (path.clone(), false),
         None => (std::env::temp_dir().join(format!("millpond-demo-{}", std::process::id())), true),
     };
     let taken = path.read_dir().is_ok_and(|mut entries| entries.next().is_some());
     ensure!(!taken, "{} is not empty: choose another --folder", path.display());
     fs::create_dir_all(&path).with_context(|| format!("creating {}", path.display()))?;
-    Ok(Folder { path, temporary })
+    Ok(DemoDir { path, temporary })
 }
 
 /// Runs the demo. Returns true if no record was lost, duplicated or altered, along with the running cluster.
-async fn play(args: &Args, folder: &Path) -> Result<(bool, LocalCluster)> {
+async fn run_demo(args: &Args, dir: &Path) -> Result<(bool, LocalCluster)> {
     let lines = find_input(args)?;
     let executable = std::env::current_exe().context("locating the millpond executable")?;
     let cluster_settings =
         if args.lose_node { format!("rehome_after = \"{}s\"\n", GRACE.as_secs()) } else { String::new() };
     let (nodes, secure) = (args.nodes, args.secure);
     let settings = format!("fault_injection = {}\n", args.keep);
-    let plan = Plan {
+    let plan = LocalClusterSpec {
         nodes,
         shards: SHARDS,
         settings,
         cluster_settings,
         secure,
-        ..Plan::three(executable, folder.to_owned())
+        ..LocalClusterSpec::three(executable, dir.to_owned())
     };
-    tell!("starting {} nodes in {}", args.nodes, folder.display());
+    tell!("starting {} nodes in {}", args.nodes, dir.display());
     let mut cluster = LocalCluster::prepare(&plan)?;
-    let mut client = Client::with(ATTEMPT, cluster.credentials()?);
-    cluster.start_all(&client, READY_WITHIN).await?;
+    let mut client = Client::with_credentials(ATTEMPT_TIMEOUT, cluster.credentials()?);
+    cluster.start_all(&client, READY_TIMEOUT).await?;
     if secure {
-        tell!("the nodes use TLS and require a token; a client certificate is in {}", folder.join("tls").display());
-        client = token::client(&cluster, &client, ATTEMPT).await?;
+        tell!("the nodes use TLS and require a token; a client certificate is in {}", dir.join("tls").display());
+        client = token::client(&cluster, &client, ATTEMPT_TIMEOUT).await?;
     }
-    show_tree(&cluster.nodes[0].url, &folder.join("tls"));
+    show_tree(&cluster.nodes[0].url, &dir.join("tls"));
 
-    let traffic = Traffic::learn(lines, client.clone(), cluster.urls()).await?;
+    let traffic = Traffic::discover(lines, client.clone(), cluster.urls()).await?;
     let pressure =
-        Pressure { writers_per_shard: 2, request_bytes: 256 << 10, patience: PATIENCE, bytes_per_second: None };
+        LoadProfile { writers_per_shard: 2, request_bytes: 256 << 10, retry_timeout: RETRY_TIMEOUT, bytes_per_second: None };
     let began = Instant::now();
     let mut writers = traffic.start(pressure);
     let half = Duration::from_secs(args.seconds) / 2;
@@ -210,12 +210,12 @@ async fn play(args: &Args, folder: &Path) -> Result<(bool, LocalCluster)> {
     bar.set_style(ProgressStyle::with_template("sending {bar:40} {msg}").expect("a valid template"));
     send_until(&traffic, &mut writers, &bar, began, began + half).await?;
     let kill = kill_a_leader(&mut cluster, &traffic, &client).await?;
-    let Kill { node, shard, unanswered, .. } = kill;
+    let NodeKill { node, shard, in_flight, .. } = kill;
     bar.suspend(|| {
-        tell!("killed node {node}, leader of shard {shard}, with {unanswered} requests to that shard in flight")
+        tell!("killed node {node}, leader of shard {shard}, with {in_flight} requests to that shard in flight")
     });
     if args.lose_node {
-        let restored = rehome(&cluster, node, &traffic, &mut writers, &client, &bar).await?;
+        let restored = wait_for_replication(&cluster, node, &traffic, &mut writers, &client, &bar).await?;
         let (after, took) = (restored.began - kill.at, restored.ended - restored.began);
         let (after, took, moves) = (after.as_secs_f64(), took.as_secs_f64(), restored.moves);
         bar.suspend(|| {
@@ -230,32 +230,32 @@ async fn play(args: &Args, folder: &Path) -> Result<(bool, LocalCluster)> {
     let found = read_back(&traffic, &client, &cluster, kill.node).await?;
     let mut under_replicated = None;
     if args.lose_node {
-        let glance = Glance::take(&client, &living(&cluster), SHARDS, COPIES).await?;
+        let glance = ReplicationSnapshot::fetch(&client, &running_urls(&cluster), SHARDS, REPLICATION_FACTOR).await?;
         under_replicated = Some(glance.under_replicated);
     } else {
         cluster.node(kill.node).start()?;
-        wait_ready(cluster.node(kill.node), &client, READY_WITHIN).await?;
+        wait_ready(cluster.node(kill.node), &client, READY_TIMEOUT).await?;
         tell!("restarted node {}: it is ready", kill.node);
     }
     let good = summarize(&traffic, &found, &kill, took, &cluster, under_replicated);
     Ok((good, cluster))
 }
 
-fn living(cluster: &LocalCluster) -> Vec<String> {
+fn running_urls(cluster: &LocalCluster) -> Vec<String> {
     cluster.nodes.iter().filter(|node| node.is_running()).map(|node| node.url.clone()).collect()
 }
 
 /// Waits under load until every shard has three replicas on running nodes, and shows the progress of the moves.
-async fn rehome(
+async fn wait_for_replication(
     cluster: &LocalCluster,
     node: u64,
     traffic: &Traffic,
     writers: &mut JoinSet<Result<()>>,
     client: &Client,
     bar: &ProgressBar,
-) -> Result<Restored> {
+) -> Result<ReplicationRecovery> {
     let mut shown = BTreeSet::new();
-    let look = |glance: &Glance| {
+    let look = |glance: &ReplicationSnapshot| {
         while let Some(writer) = writers.try_join_next() {
             writer.context("writer task failed")??;
         }
@@ -266,10 +266,10 @@ async fn rehome(
                 None => bar.suspend(|| tell!("  removing node {node} from {shard}")),
             }
         }
-        bar.set_message(format!("{} acknowledged; {}", human_bytes(traffic.acknowledged_bytes()), glance.words()));
+        bar.set_message(format!("{} acknowledged; {}", human_bytes(traffic.acknowledged_bytes()), glance.summary()));
         Ok(())
     };
-    restored(client, &living(cluster), SHARDS, RESTORED_WITHIN, look).await
+    wait_until_replicated(client, &running_urls(cluster), SHARDS, REPLICATION_TIMEOUT, look).await
 }
 
 fn find_input(args: &Args) -> Result<Vec<Line>> {
@@ -277,7 +277,7 @@ fn find_input(args: &Args) -> Result<Vec<Line>> {
         let mut lines =
             input::read_all(path, INPUT_BYTES_MAX).with_context(|| format!("reading {}", path.display()))?;
         let service = path.file_name().and_then(|name| name.to_str()?.split('.').next()).unwrap_or("input");
-        give_service(&mut lines, service);
+        set_default_service(&mut lines, service);
         tell!("input: {} lines from {}", lines.len(), path.display());
         return Ok(lines);
     }
@@ -287,10 +287,10 @@ fn find_input(args: &Args) -> Result<Vec<Line>> {
         return Ok(lines);
     }
     tell!("input: {GENERATED_LINES} generated lines (/var/log has too little readable text)");
-    Ok(Generator::new(1).lines(GENERATED_LINES))
+    Ok(LineGenerator::new(1).lines(GENERATED_LINES))
 }
 
-fn give_service(lines: &mut [Line], service: &str) {
+fn set_default_service(lines: &mut [Line], service: &str) {
     for line in lines {
         if !line.labels.iter().any(|(name, _)| name == "service_name") {
             line.labels.push(("service_name".to_owned(), service.to_owned()));
@@ -299,24 +299,24 @@ fn give_service(lines: &mut [Line], service: &str) {
 }
 
 /// Reads the text files in a directory and its direct subdirectories, up to a size limit. Skips unreadable files.
-fn read_var_log(folder: &Path) -> Vec<Line> {
-    let entries = |folder: &Path| -> Vec<PathBuf> {
-        let Ok(entries) = folder.read_dir() else { return Vec::new() };
+fn read_var_log(dir: &Path) -> Vec<Line> {
+    let entries = |dir: &Path| -> Vec<PathBuf> {
+        let Ok(entries) = dir.read_dir() else { return Vec::new() };
         let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
         paths.sort();
         paths
     };
-    let (folders, mut files): (Vec<_>, Vec<_>) = entries(folder).into_iter().partition(|path| path.is_dir());
-    files.extend(folders.iter().flat_map(|folder| entries(folder)).filter(|path| path.is_file()));
+    let (dirs, mut files): (Vec<_>, Vec<_>) = entries(dir).into_iter().partition(|path| path.is_dir());
+    files.extend(dirs.iter().flat_map(|dir| entries(dir)).filter(|path| path.is_file()));
     let mut lines = Vec::new();
-    let mut room = *VAR_LOG_BYTES.end();
+    let mut remaining_bytes = *VAR_LOG_BYTES.end();
     for file in files.iter().filter(|file| is_text(file)) {
-        let Ok(mut of_file) = input::read_all(file, room) else { continue };
+        let Ok(mut of_file) = input::read_all(file, remaining_bytes) else { continue };
         let service = file.file_stem().and_then(|stem| stem.to_str()).unwrap_or("log");
-        give_service(&mut of_file, service);
-        room = room.saturating_sub(of_file.iter().map(|line| line.text.len()).sum());
+        set_default_service(&mut of_file, service);
+        remaining_bytes = remaining_bytes.saturating_sub(of_file.iter().map(|line| line.text.len()).sum());
         lines.append(&mut of_file);
-        if room == 0 {
+        if remaining_bytes == 0 {
             break;
         }
     }
@@ -342,9 +342,9 @@ fn show_tree(url: &str, certificates: &Path) {
         .filter(|_| certificates.exists())
         .flat_map(|(flag, file)| [flag.into(), certificates.join(file).into_os_string()]);
     let shown: Vec<OsString> = shown.collect();
-    let drawn =
+    let rendered =
         std::env::current_exe().and_then(|me| Command::new(me).args(["tree", "--node", url]).args(shown).status());
-    if let Err(error) = drawn {
+    if let Err(error) = rendered {
         eprintln!("cannot show the supervision tree: {error}");
     }
 }
@@ -372,24 +372,24 @@ async fn send_until(
 
 /// Waits until a shard has requests in flight, then kills its leader. The node is frozen first, so that it cannot respond between the check
 /// and the kill.
-async fn kill_a_leader(cluster: &mut LocalCluster, traffic: &Traffic, client: &Client) -> Result<Kill> {
-    let deadline = Instant::now() + CATCH_WITHIN;
+async fn kill_a_leader(cluster: &mut LocalCluster, traffic: &Traffic, client: &Client) -> Result<NodeKill> {
+    let deadline = Instant::now() + IN_FLIGHT_TIMEOUT;
     let views = led_shards(client, &cluster.urls(), &traffic.shards()).await?;
     loop {
         let busiest = views
             .iter()
-            .max_by_key(|view| traffic.unanswered(view.shard).len())
+            .max_by_key(|view| traffic.in_flight(view.shard).len())
             .expect("at least one shard has a leader");
-        let before = traffic.unanswered(busiest.shard);
+        let before = traffic.in_flight(busiest.shard);
         let node = busiest.leader.expect("shards without a leader were filtered out");
         if !before.is_empty() {
             cluster.node(node).freeze()?;
             sleep(IN_TRANSIT).await;
-            let unanswered = before.intersection(&traffic.unanswered(busiest.shard)).count();
-            if unanswered > 0 {
+            let in_flight = before.intersection(&traffic.in_flight(busiest.shard)).count();
+            if in_flight > 0 {
                 cluster.node(node).kill()?;
                 let led = views.iter().filter(|view| view.leader == Some(node)).map(|view| view.shard).collect();
-                return Ok(Kill { node, shard: busiest.shard, unanswered, led, at: Instant::now() });
+                return Ok(NodeKill { node, shard: busiest.shard, in_flight, led_shards: led, at: Instant::now() });
             }
             cluster.node(node).thaw()?;
         }
@@ -419,30 +419,30 @@ async fn led_shards(client: &Client, urls: &[String], of: &BTreeSet<u32>) -> Res
 }
 
 /// Reads every shard by offset from its leader.
-async fn read_back(traffic: &Traffic, client: &Client, cluster: &LocalCluster, killed: u64) -> Result<Found> {
+async fn read_back(traffic: &Traffic, client: &Client, cluster: &LocalCluster, killed: u64) -> Result<ReadBackResult> {
     let urls: Vec<String> =
         cluster.nodes.iter().filter(|node| node.id != killed).map(|node| node.url.clone()).collect();
     let bar = ProgressBar::new(traffic.totals().acknowledged);
     bar.set_style(ProgressStyle::with_template("reading {bar:40} {pos}/{len} records").expect("a valid template"));
-    let counting = RefCell::new(traffic.count());
+    let counting = RefCell::new(traffic.verifier());
     let see = |shard, record: &RecordView<'_>| {
-        counting.borrow_mut().see(shard, record);
+        counting.borrow_mut().check(shard, record);
         bar.inc(1);
     };
     let shards = stream::iter(traffic.shards()).map(|shard| read_shard(client, &urls, shard, &see));
-    let () = shards.buffer_unordered(READ_AT_ONCE).try_collect().await?;
+    let () = shards.buffer_unordered(READ_CONCURRENCY).try_collect().await?;
     bar.finish_and_clear();
     Ok(counting.into_inner().finish())
 }
 
 /// Reads one shard, failing over between nodes.
 async fn read_shard(client: &Client, urls: &[String], shard: u32, see: &impl Fn(u32, &RecordView<'_>)) -> Result<()> {
-    let deadline = Instant::now() + READ_WITHIN;
+    let deadline = Instant::now() + READ_TIMEOUT;
     let mut next = 0;
     for attempt in 0_usize.. {
         let url = &urls[attempt % urls.len()];
         let mut seen = next;
-        let read = observe::read_shard(client, url, shard, next, Source::Leader, |record| {
+        let read = observe::read_shard(client, url, shard, next, ReadSource::Leader, |record| {
             seen = record.offset + 1;
             see(shard, &record);
         });
@@ -463,8 +463,8 @@ async fn read_shard(client: &Client, urls: &[String], shard: u32, see: &impl Fn(
 
 fn summarize(
     traffic: &Traffic,
-    found: &Found,
-    kill: &Kill,
+    found: &ReadBackResult,
+    kill: &NodeKill,
     took: Duration,
     cluster: &LocalCluster,
     under_replicated: Option<usize>,
@@ -480,26 +480,26 @@ fn summarize(
             |(pause, shard)| format!("{:.2} s (shard {shard})", pause.as_secs_f64()),
         )
     };
-    let paused = longest(&mut kill.led.iter().copied());
-    let others = longest(&mut traffic.shards().into_iter().filter(|shard| !kill.led.contains(shard)));
+    let paused = longest(&mut kill.led_shards.iter().copied());
+    let others = longest(&mut traffic.shards().into_iter().filter(|shard| !kill.led_shards.contains(shard)));
     let rate = totals.line_bytes as f64 / 1e6 / took.as_secs_f64();
     tell!();
     tell!("sent          {} records in {} requests", totals.sent, totals.requests);
     tell!("acknowledged  {} records, {} of text, {rate:.0} MB/s", totals.acknowledged, human_bytes(totals.line_bytes));
     tell!("found         {} records by offset, each compared byte by byte", found.found);
-    tell!("retried       {} requests", totals.again);
-    tell!("in flight     {} requests to shard {} when node {} was killed", kill.unanswered, kill.shard, kill.node);
-    tell!("writes paused {} on the {} shards that node {} led", seconds(paused), kill.led.len(), kill.node);
+    tell!("retried       {} requests", totals.retries);
+    tell!("in flight     {} requests to shard {} when node {} was killed", kill.in_flight, kill.shard, kill.node);
+    tell!("writes paused {} on the {} shards that node {} led", seconds(paused), kill.led_shards.len(), kill.node);
     tell!("              {} on the other shards", seconds(others));
-    tell!("search at     {}", living(cluster).first().map_or("", String::as_str));
+    tell!("search at     {}", running_urls(cluster).first().map_or("", String::as_str));
     if found.altered > 0 {
         tell!("altered       {} records", found.altered);
-        found.shown.iter().for_each(|shown| tell!("  {shown}"));
+        found.altered_examples.iter().for_each(|shown| tell!("  {shown}"));
     }
     let short = under_replicated.map_or_else(String::new, |shards| format!(" under-replicated {shards}"));
-    tell!("missing {} duplicated {}{short}", found.missing, found.doubled);
+    tell!("missing {} duplicated {}{short}", found.missing, found.duplicated);
     let all = totals.sent == totals.acknowledged && found.found == totals.acknowledged;
-    under_replicated.unwrap_or(0) == 0 && all && found.missing == 0 && found.doubled == 0 && found.altered == 0
+    under_replicated.unwrap_or(0) == 0 && all && found.missing == 0 && found.duplicated == 0 && found.altered == 0
 }
 
 #[cfg(test)]
@@ -508,13 +508,13 @@ mod tests {
 
     #[test]
     fn only_text_files_are_read_from_a_log_directory() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir(folder.path().join("apt")).unwrap();
-        fs::write(folder.path().join("apt/history.log"), "one\ntwo\n").unwrap();
-        fs::write(folder.path().join("wtmp"), [0, 1, 2]).unwrap();
-        fs::write(folder.path().join("broken.gz"), [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 3, 0xff]).unwrap();
-        fs::write(folder.path().join("empty.log"), "").unwrap();
-        let lines = read_var_log(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("apt")).unwrap();
+        fs::write(dir.path().join("apt/history.log"), "one\ntwo\n").unwrap();
+        fs::write(dir.path().join("wtmp"), [0, 1, 2]).unwrap();
+        fs::write(dir.path().join("broken.gz"), [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 3, 0xff]).unwrap();
+        fs::write(dir.path().join("empty.log"), "").unwrap();
+        let lines = read_var_log(dir.path());
         let texts: Vec<&str> = lines.iter().map(|line| line.text.as_str()).collect();
         assert_eq!(texts, ["one", "two"]);
         assert_eq!(lines[0].labels, [("service_name".to_owned(), "history".to_owned())]);

@@ -8,7 +8,7 @@ use clap::Args as ClapArgs;
 use millpond::query::parser::format_query;
 use serde_json::json;
 
-use super::search::pointed;
+use super::search::mark_error_position;
 
 /// Format LogQL and check its syntax
 #[derive(ClapArgs, Debug)]
@@ -37,7 +37,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: Args) -> Result<ExitCode> {
     let Args { mut queries, json, quiet } = args;
     if json {
-        return lines();
+        return format_json_lines();
     }
     if queries.is_empty() {
         let mut text = String::new();
@@ -51,8 +51,8 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
             Ok(formatted) if !quiet => writeln!(out, "{formatted}")?,
             Ok(_) => {}
             Err(error) => {
-                let place = pointed(&error.to_string(), &query).map_or_else(String::new, |place| format!("\n{place}"));
-                eprintln!("error: {error}{place}");
+                let marker = mark_error_position(&error.to_string(), &query).map_or_else(String::new, |marker| format!("\n{marker}"));
+                eprintln!("error: {error}{marker}");
                 code = ExitCode::FAILURE;
             }
         }
@@ -61,7 +61,7 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
 }
 
 /// Formats one query per line. Input and output are JSON, because a query can contain newlines.
-fn lines() -> Result<ExitCode> {
+fn format_json_lines() -> Result<ExitCode> {
     let mut code = ExitCode::SUCCESS;
     let mut out = io::stdout().lock();
     for (number, line) in io::stdin().lock().lines().enumerate() {

@@ -4,34 +4,34 @@ use std::io;
 
 use clap::Command;
 
-use super::width::columns;
+use super::width::display_width;
 
 /// The default width, used if the terminal width is unknown, and the maximum width.
 const WIDTHS: (usize, usize) = (100, 120);
 /// Minimum spacing between an example and its description.
 const GAP: &str = "  ";
 /// Extra indent for a description that is moved below its example.
-const HANGING: usize = 4;
+const HANGING_INDENT: usize = 4;
 
 /// Reflows the help of a command and its subcommands for the current terminal.
-pub(crate) fn laid_out(command: Command) -> Command {
-    let told = rustix::termios::tcgetwinsize(io::stdout()).map_or(0, |size| usize::from(size.ws_col));
-    let width = if told == 0 { WIDTHS.0 } else { told.min(WIDTHS.1) };
-    lay_out(command, width)
+pub(crate) fn reflow_for_terminal(command: Command) -> Command {
+    let terminal_width = rustix::termios::tcgetwinsize(io::stdout()).map_or(0, |size| usize::from(size.ws_col));
+    let width = if terminal_width == 0 { WIDTHS.0 } else { terminal_width.min(WIDTHS.1) };
+    reflow_command(command, width)
 }
 
-fn lay_out(command: Command, width: usize) -> Command {
+fn reflow_command(command: Command, width: usize) -> Command {
     let after = command.get_after_help().map(ToString::to_string);
     let command = match after {
-        Some(after) => command.after_help(flowing(&after, width)),
+        Some(after) => command.after_help(reflow(&after, width)),
         None => command,
     };
-    command.term_width(width).mut_subcommands(|below| lay_out(below, width))
+    command.term_width(width).mut_subcommands(|below| reflow_command(below, width))
 }
 
 /// Reflows paragraphs to `width`. Indented lines are examples and are not joined. An example's description follows two or more spaces, and
 /// moves to the next line if it does not fit.
-fn flowing(text: &str, width: usize) -> String {
+fn reflow(text: &str, width: usize) -> String {
     let mut lines: Vec<String> = Vec::new();
     let mut paragraph = String::new();
     for line in text.lines() {
@@ -56,13 +56,13 @@ fn flowing(text: &str, width: usize) -> String {
 
 /// Lays out one example and its description.
 fn example(line: &str, width: usize) -> Vec<String> {
-    if columns(line) <= width {
+    if display_width(line) <= width {
         return vec![line.to_owned()];
     }
     let indent = line.len() - line.trim_start().len();
-    let (what, said) = line[indent..].split_once(GAP).unwrap_or((&line[indent..], ""));
+    let (what, description) = line[indent..].split_once(GAP).unwrap_or((&line[indent..], ""));
     let mut lines = vec![format!("{:indent$}{what}", "")];
-    lines.extend(wrapped(said.trim(), indent + HANGING, width));
+    lines.extend(wrapped(description.trim(), indent + HANGING_INDENT, width));
     lines
 }
 
@@ -70,7 +70,7 @@ fn example(line: &str, width: usize) -> Vec<String> {
 fn wrapped(text: &str, indent: usize, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
-        match lines.last_mut().filter(|line| columns(line) + 1 + columns(word) <= width) {
+        match lines.last_mut().filter(|line| display_width(line) + 1 + display_width(word) <= width) {
             Some(line) => {
                 line.push(' ');
                 line.push_str(word);
@@ -108,7 +108,7 @@ written.
 
 Exit codes:
   0  done";
-        assert_eq!(flowing(TEXT, 40), expected);
+        assert_eq!(reflow(TEXT, 40), expected);
     }
 
     #[test]
@@ -125,13 +125,13 @@ written.
 
 Exit codes:
   0  done";
-        assert_eq!(flowing(TEXT, 20), expected);
+        assert_eq!(reflow(TEXT, 20), expected);
     }
 
     #[test]
     fn the_help_of_subcommands_is_reflowed() {
         let below = Command::new("below").after_help("one\ntwo");
-        let mut command = lay_out(Command::new("above").subcommand(below), 30);
+        let mut command = reflow_command(Command::new("above").subcommand(below), 30);
         let help = command.find_subcommand_mut("below").unwrap().render_help().to_string();
         assert!(help.ends_with("one two\n"), "{help}");
     }

@@ -32,10 +32,10 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    let asked: Vec<(&str, &str)> = args.selector.as_deref().map(|selector| ("query", selector)).into_iter().collect();
+    let params: Vec<(&str, &str)> = args.selector.as_deref().map(|selector| ("query", selector)).into_iter().collect();
     let path = match &args.name {
         None => "labels".to_owned(),
-        Some(name) => format!("label/{}/values", search::path_part(name)),
+        Some(name) => format!("label/{}/values", search::encode_path_segment(name)),
     };
-    args.list.run(&path, &asked, String::clone).await
+    args.list.run(&path, &params, String::clone).await
 }

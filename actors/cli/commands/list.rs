@@ -41,36 +41,36 @@ impl ListArgs {
     pub(crate) async fn run<T: DeserializeOwned>(
         &self,
         path: &str,
-        asked: &[(&str, &str)],
+        params: &[(&str, &str)],
         line: impl Fn(&T) -> String,
     ) -> Result<ExitCode> {
-        search::code(self.answered(path, asked, line).await, self.fail_empty)
+        search::exit_code(self.fetch_and_print(path, params, line).await, self.fail_empty)
     }
 
-    async fn answered<T: DeserializeOwned>(
+    async fn fetch_and_print<T: DeserializeOwned>(
         &self,
         path: &str,
-        asked: &[(&str, &str)],
+        params: &[(&str, &str)],
         line: impl Fn(&T) -> String,
     ) -> Result<bool> {
         let (from, to) = self.range.bounds().unwrap_or_else(|error| error.exit());
         let (from, to) = (from.to_string(), to.to_string());
-        let pairs = [&[("start", from.as_str()), ("end", to.as_str())], asked].concat();
+        let pairs = [&[("start", from.as_str()), ("end", to.as_str())], params].concat();
         // A parse error does not identify its selector, so its position can be marked only if there is exactly one.
-        let only = if let [(_, selector)] = asked { Some(*selector) } else { None };
-        let body = search::ask(&self.nodes.chosen(), path, &pairs, only).await?;
+        let only = if let [(_, selector)] = params { Some(*selector) } else { None };
+        let body = search::query_api(&self.nodes.nodes_with_tenant(), path, &pairs, only).await?;
         let answer: Result<Envelope<T>, _> = serde_json::from_slice(&body);
         let Envelope { data } = answer.context("unexpected response from the node")?;
         let screen = Screen::stdout();
         if data.is_empty() {
-            screen.say_nothing_found();
+            screen.report_empty_result();
         }
         let mut text = Vec::new();
         if self.json {
             text.extend_from_slice(&body);
             writeln!(text)?;
         } else {
-            data.iter().try_for_each(|found| writeln!(text, "{}", screen.paint.safe(&line(found))))?;
+            data.iter().try_for_each(|found| writeln!(text, "{}", screen.paint.sanitize(&line(found))))?;
         }
         screen.show(&text, !self.no_pager)?;
         Ok(!data.is_empty())

@@ -45,7 +45,7 @@ pub(crate) mod token;
 mod traffic;
 pub(crate) mod tree;
 pub(crate) mod upgrade;
-mod whole;
+mod replication_status;
 mod width;
 
 pub(crate) use credentials::{CredentialsArgs, RecordsArgs};
@@ -61,11 +61,11 @@ use clap::Args;
 use hyper::{StatusCode, Uri};
 use millpond::units::{SIZE_SYNTAX, parse_size};
 use millpond_client::credentials::Credentials;
-use millpond_client::http::{Client, LoadError};
+use millpond_client::http::{Client, ClientError};
 use serde::de::DeserializeOwned;
 
 /// Timeout for admin queries. Long enough for a cluster-wide tree request, which waits for unreachable nodes.
-const ASK_PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The nodes to connect to.
 #[derive(Args, Clone, Debug)]
@@ -90,12 +90,12 @@ impl NodesArgs {
     }
 
     /// Returns the same credentials with other nodes.
-    pub(crate) fn others(&self, nodes: Vec<String>) -> Self {
+    pub(crate) fn with_nodes(&self, nodes: Vec<String>) -> Self {
         Self { nodes, credentials: self.credentials.clone() }
     }
 
     /// Returns the same nodes with modified credentials.
-    fn showing(&self, change: impl FnOnce(CredentialsArgs) -> CredentialsArgs) -> Self {
+    fn map_credentials(&self, change: impl FnOnce(CredentialsArgs) -> CredentialsArgs) -> Self {
         Self { nodes: self.nodes.clone(), credentials: change(self.credentials.clone()) }
     }
 
@@ -105,7 +105,7 @@ impl NodesArgs {
 
     /// Returns a client that uses `deadline` as the timeout for each request.
     pub(crate) fn client(&self, deadline: Duration) -> anyhow::Result<Client> {
-        Ok(Client::with(deadline, self.credentials()?))
+        Ok(Client::with_credentials(deadline, self.credentials()?))
     }
 
     pub(crate) fn urls(&self) -> Vec<String> {
@@ -127,20 +127,20 @@ pub(crate) fn node_argument(text: &str) -> Result<String, String> {
 }
 
 /// Like [`fetch`], but decodes the response as JSON.
-pub(crate) async fn ask<T: DeserializeOwned>(nodes: &NodesArgs, path: &str) -> anyhow::Result<T> {
+pub(crate) async fn fetch_json<T: DeserializeOwned>(nodes: &NodesArgs, path: &str) -> anyhow::Result<T> {
     serde_json::from_slice(&fetch(nodes, path).await?).with_context(|| format!("{path}: unexpected response"))
 }
 
 /// Sends a GET request to each node until one responds. An error response is final, except for 503: that node may be partitioned or may not
 /// have loaded the tokens yet.
 pub(crate) async fn fetch(nodes: &NodesArgs, path: &str) -> anyhow::Result<Bytes> {
-    Ok(first_answer(nodes, path).await?.1)
+    Ok(fetch_with_node(nodes, path).await?.1)
 }
 
 /// Like [`fetch`], but also returns the URL of the node that responded.
-pub(crate) async fn first_answer(nodes: &NodesArgs, path: &str) -> anyhow::Result<(String, Bytes)> {
-    let client = nodes.client(ASK_PATIENCE)?;
-    let (mut silent, mut unavailable) = (Vec::new(), None);
+pub(crate) async fn fetch_with_node(nodes: &NodesArgs, path: &str) -> anyhow::Result<(String, Bytes)> {
+    let client = nodes.client(REQUEST_TIMEOUT)?;
+    let (mut unreachable, mut unavailable) = (Vec::new(), None);
     for node in nodes.urls() {
         let url = format!("{node}{path}");
         match client.get(&url).await {
@@ -152,44 +152,44 @@ pub(crate) async fn first_answer(nodes: &NodesArgs, path: &str) -> anyhow::Resul
                 }
                 unavailable = Some(refusal);
             }
-            Err(error) => silent.push(silence(&node, &error)),
+            Err(error) => unreachable.push(describe_no_response(&node, &error)),
         }
     }
-    Err(unavailable.unwrap_or_else(|| unanswered(&silent)))
+    Err(unavailable.unwrap_or_else(|| no_response_error(&unreachable)))
 }
 
 /// Describes why a node did not respond.
-pub(crate) fn silence(node: &str, error: &LoadError) -> String {
+pub(crate) fn describe_no_response(node: &str, error: &ClientError) -> String {
     match error {
-        LoadError::Connection { source, .. } if source.is_connect() => format!("{node}: {}", root(error)),
-        LoadError::Connection { .. } => format!("{node}: no HTTP response: {}", root(error)),
-        LoadError::Deadline { after, .. } => format!("{node}: no response within {} s", after.as_secs()),
-        LoadError::Request { .. } | LoadError::Body { .. } => error.to_string(),
+        ClientError::Connection { source, .. } if source.is_connect() => format!("{node}: {}", root_cause(error)),
+        ClientError::Connection { .. } => format!("{node}: no HTTP response: {}", root_cause(error)),
+        ClientError::Timeout { after, .. } => format!("{node}: no response within {} s", after.as_secs()),
+        ClientError::Request { .. } | ClientError::Body { .. } => error.to_string(),
     }
 }
 
 /// Returns the error for a request that no node responded to, given the reason for each node.
-pub(crate) fn unanswered(silent: &[String]) -> anyhow::Error {
-    anyhow::anyhow!("no node responded (set the node URLs with --node or MILLPOND_URL): {}", silent.join("; "))
+pub(crate) fn no_response_error(unreachable: &[String]) -> anyhow::Error {
+    anyhow::anyhow!("no node responded (set the node URLs with --node or MILLPOND_URL): {}", unreachable.join("; "))
 }
 
 /// Returns the message of the root cause of an error.
-fn root(error: &(dyn std::error::Error + 'static)) -> String {
+fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     causes.last().map_or_else(String::new, ToString::to_string)
 }
 
 /// Formats an error and its causes. Skips a cause that the previous message already ends with.
-pub(crate) fn in_words(error: &anyhow::Error) -> String {
-    let mut words = String::new();
+pub(crate) fn format_error_chain(error: &anyhow::Error) -> String {
+    let mut message = String::new();
     for cause in error.chain().map(ToString::to_string) {
-        if words.is_empty() {
-            words = cause;
-        } else if !words.ends_with(&cause) {
-            let _ = write!(words, ": {cause}");
+        if message.is_empty() {
+            message = cause;
+        } else if !message.ends_with(&cause) {
+            let _ = write!(message, ": {cause}");
         }
     }
-    words
+    message
 }
 
 /// Returns the current time in nanoseconds since the Unix epoch.
@@ -247,7 +247,7 @@ pub(crate) fn url_query(pairs: &[(&str, &str)]) -> String {
 }
 
 /// Formats a count with a singular or plural noun, e.g. `1 block` or `3 blocks`.
-pub(crate) fn counted(count: u64, many: &str) -> String {
+pub(crate) fn pluralize(count: u64, many: &str) -> String {
     let one = if many == "batches" { "batch" } else { many.strip_suffix('s').unwrap_or(many) };
     format!("{count} {}", if count == 1 { one } else { many })
 }
@@ -260,18 +260,18 @@ pub(crate) fn human_bytes(bytes: u64) -> String {
 }
 
 /// Returns true for control, line separator and bidirectional formatting characters, which can make a terminal display misleading text.
-fn is_obeyed(letter: char) -> bool {
-    letter.is_control() || matches!(letter, '\u{2028}' | '\u{2029}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+fn is_terminal_control(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{2028}' | '\u{2029}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Colours and escapes text for a terminal. Leaves it unchanged for a pipe.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Paint {
+pub(crate) struct TextStyle {
     terminal: bool,
     colour: bool,
 }
 
-impl Paint {
+impl TextStyle {
     /// Detects whether standard output is a terminal. Honours `NO_COLOR`.
     pub(crate) fn stdout() -> Self {
         let terminal = std::io::stdout().is_terminal();
@@ -307,19 +307,19 @@ impl Paint {
             "error" => "31",
             "warn" | "warning" => "33",
             "debug" | "trace" => "2",
-            _ => return self.safe(text),
+            _ => return self.sanitize(text),
         };
         self.paint(code, text)
     }
 
     fn paint(self, code: &str, text: &str) -> String {
-        let text = self.safe(text);
+        let text = self.sanitize(text);
         if self.colour { format!("\x1b[{code}m{text}\x1b[0m") } else { text }
     }
 
     /// Escapes control characters on a terminal, because log text is untrusted.
-    pub(crate) fn safe(self, text: &str) -> String {
-        if self.terminal { shown(text, |letter| letter != '\t' && is_obeyed(letter)) } else { text.to_owned() }
+    pub(crate) fn sanitize(self, text: &str) -> String {
+        if self.terminal { shown(text, |character| character != '\t' && is_terminal_control(character)) } else { text.to_owned() }
     }
 }
 
@@ -329,8 +329,8 @@ fn shown(text: &str, escaped: impl Fn(char) -> bool) -> String {
         return text.to_owned();
     }
     let mut shown = String::with_capacity(text.len() + 8);
-    for letter in text.chars() {
-        if escaped(letter) { shown.extend(letter.escape_default()) } else { shown.push(letter) }
+    for character in text.chars() {
+        if escaped(character) { shown.extend(character.escape_default()) } else { shown.push(character) }
     }
     shown
 }
@@ -360,11 +360,11 @@ mod tests {
 
     #[test]
     fn control_characters_are_escaped_on_a_terminal() {
-        let terminal = Paint { terminal: true, colour: false };
-        assert_eq!(terminal.safe("a\x1b[2Jb\tc"), "a\\u{1b}[2Jb\tc");
-        assert_eq!(terminal.safe("\u{202e}live\u{202c} 👨\u{200d}👩"), "\\u{202e}live\\u{202c} 👨\u{200d}👩");
+        let terminal = TextStyle { terminal: true, colour: false };
+        assert_eq!(terminal.sanitize("a\x1b[2Jb\tc"), "a\\u{1b}[2Jb\tc");
+        assert_eq!(terminal.sanitize("\u{202e}live\u{202c} 👨\u{200d}👩"), "\\u{202e}live\\u{202c} 👨\u{200d}👩");
         assert_eq!(terminal.level("error", "a\x1bb"), "a\\u{1b}b", "also without colours");
-        assert_eq!(Paint::plain().level("error", "a\x1bb"), "a\x1bb");
+        assert_eq!(TextStyle::plain().level("error", "a\x1bb"), "a\x1bb");
     }
 
     #[test]
@@ -381,6 +381,6 @@ mod tests {
     fn a_cause_already_in_the_message_is_not_repeated() {
         let cause = std::io::Error::from(std::io::ErrorKind::NotFound);
         let error = anyhow::Error::new(cause).context("/nope: entity not found").context("reading");
-        assert_eq!(in_words(&error), "reading: /nope: entity not found");
+        assert_eq!(format_error_chain(&error), "reading: /nope: entity not found");
     }
 }

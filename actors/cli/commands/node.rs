@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args as ClapArgs, Subcommand};
-use millpond_api::nodes::{Applicant, ClusterReport, MemberReport, Membership, NodeReport};
+use millpond_api::nodes::{JoinCandidate, ClusterReport, MemberReport, MembershipStatus, NodeReport};
 use serde_json::json;
 
-use super::admin::{Look, cluster, fitting, member, move_words, post, table, told, wait};
+use super::admin::{PollStatus, cluster, fit_columns, member, describe_move, post, table, print_result, wait};
 use super::screen::Screen;
-use super::{CredentialsArgs, NodesArgs, ask, default_nodes, fetch, node_argument};
+use super::{CredentialsArgs, NodesArgs, fetch_json, default_nodes, fetch, node_argument};
 
 /// Timeout for a new member to catch up with the cluster metadata.
-const FOLLOWS_WITHIN: Duration = Duration::from_secs(120);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 /// Columns to drop on a narrow terminal, in order.
-const SPARED: [&str; 6] = ["ADDRESS", "METADATA", "ZONE", "NAME", "HTTP", "LEADS"];
+const OPTIONAL_COLUMNS: [&str; 6] = ["ADDRESS", "METADATA", "ZONE", "NAME", "HTTP", "LEADS"];
 
 /// List, add, drain and remove the nodes of a cluster
 #[derive(ClapArgs, Debug)]
@@ -35,21 +35,21 @@ pub(crate) struct Args {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    List(List),
+    List(NodeListArgs),
     /// Add a running node that is not yet a member of any cluster
-    Add(Come),
+    Add(JoinArgs),
     /// Readmit a member that has lost its data directory
-    Replace(Come),
-    Drain(Drain),
+    Replace(JoinArgs),
+    Drain(DrainArgs),
     /// Cancel a drain, so that the node can hold replicas again
     #[command(after_help = "Example:\n  millpond node undrain 2")]
-    Undrain(One),
+    Undrain(NodeIdArgs),
     /// Permanently remove a drained node from the cluster
     #[command(after_help = r#"Example:
   millpond node drain 2 && millpond node remove 2
 
 The ID of a removed node can never be reused."#)]
-    Remove(One),
+    Remove(NodeIdArgs),
 }
 
 /// List the nodes, their replica and leader counts, and the replica moves in progress
@@ -61,7 +61,7 @@ The ID of a removed node can never be reused."#)]
 
 A narrow terminal omits the less important columns. Piped output and --json include all of them."#
 )]
-struct List {
+struct NodeListArgs {
     #[command(flatten)]
     nodes: NodesArgs,
     /// Print the node's JSON response
@@ -78,7 +78,7 @@ Both commands fetch the identity of the new node and register it with the cluste
 used. Use `replace` for a member that has restarted with an empty data directory: its old replicas are discarded and rebuilt.
 
 In a secured cluster, a token or a certificate with the `operate` role is sufficient."#)]
-struct Come {
+struct JoinArgs {
     /// URL of the new node
     #[arg(value_name = "URL", value_parser = node_argument)]
     node: String,
@@ -101,16 +101,16 @@ struct Come {
   millpond node drain 2
 
 Waits until the node is empty. The drain continues if you interrupt the command; cancel it with `millpond node undrain 2`."#)]
-struct Drain {
+struct DrainArgs {
     #[command(flatten)]
-    one: One,
+    one: NodeIdArgs,
     /// Do not wait until the node is empty
     #[arg(long)]
     no_wait: bool,
 }
 
 #[derive(ClapArgs, Debug)]
-struct One {
+struct NodeIdArgs {
     /// Node ID
     #[arg(value_name = "ID")]
     id: u64,
@@ -133,15 +133,15 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn list(args: &List) -> Result<()> {
+async fn list(args: &NodeListArgs) -> Result<()> {
     let cluster = cluster(&args.nodes).await?;
     if args.json {
         say!("{}", serde_json::to_string_pretty(&cluster)?)?;
         return Ok(());
     }
     let screen = Screen::stdout();
-    for (line, level) in lines(&cluster, screen.width()) {
-        let line = level.map_or_else(|| screen.paint.safe(&line), |level| screen.paint.level(level, &line));
+    for (line, cluster_version) in lines(&cluster, screen.width()) {
+        let line = cluster_version.map_or_else(|| screen.paint.sanitize(&line), |cluster_version| screen.paint.level(cluster_version, &line));
         say!("{line}")?;
     }
     Ok(())
@@ -149,7 +149,7 @@ async fn list(args: &List) -> Result<()> {
 
 /// Returns the output lines for the given terminal width, each with the log level that selects its colour.
 fn lines(cluster: &ClusterReport, width: Option<usize>) -> Vec<(String, Option<&'static str>)> {
-    let head = ["NODE", "NAME", "STATE", "LINK", "ZONE", "SHARDS", "LEADS", "METADATA", "ADDRESS", "HTTP"];
+    let header = ["NODE", "NAME", "STATE", "LINK", "ZONE", "SHARDS", "LEADS", "METADATA", "ADDRESS", "HTTP"];
     let row = |member: &MemberReport| {
         let mut shards = member.replicas.to_string();
         if member.joining > 0 {
@@ -171,41 +171,41 @@ fn lines(cluster: &ClusterReport, width: Option<usize>) -> Vec<(String, Option<&
             member.url.clone().unwrap_or_default(),
         ]
     };
-    let mut rows = vec![head.map(str::to_owned).to_vec()];
+    let mut rows = vec![header.map(str::to_owned).to_vec()];
     rows.extend(cluster.nodes.iter().map(row));
-    let level = |member: &MemberReport| match (member.state.as_str(), member.link.as_str()) {
+    let cluster_version = |member: &MemberReport| match (member.state.as_str(), member.link.as_str()) {
         ("removed", _) => Some("debug"),
         (_, "suspected" | "refused" | "connecting" | "none") => Some("error"),
         ("active", _) => None,
         (_, _) => Some("warn"),
     };
-    let levels = [Some("debug")].into_iter().chain(cluster.nodes.iter().map(level));
-    let mut lines: Vec<_> = table(&fitting(rows, &SPARED, width)).into_iter().zip(levels).collect();
+    let cluster_versions = [Some("debug")].into_iter().chain(cluster.nodes.iter().map(cluster_version));
+    let mut lines: Vec<_> = table(&fit_columns(rows, &OPTIONAL_COLUMNS, width)).into_iter().zip(cluster_versions).collect();
     for member in &cluster.nodes {
         let reason = member.reason.iter().map(|reason| (format!("node {}: {reason}", member.node), Some("error")));
         lines.extend(reason);
-        let clock = member.clock_trouble().map(|said| (format!("node {}: {said}", member.node), Some("warn")));
+        let clock = member.clock_skew_warning().map(|message| (format!("node {}: {message}", member.node), Some("warn")));
         lines.extend(clock);
     }
-    lines.extend(cluster.moves.iter().map(|under_way| (move_words(under_way), None)));
-    lines.extend(cluster.upgrade.unfinished().map(|said| (format!("the cluster has {said}"), None)));
+    lines.extend(cluster.moves.iter().map(|under_way| (describe_move(under_way), None)));
+    lines.extend(cluster.upgrade.unfinished().map(|message| (format!("the cluster has {message}"), None)));
     lines
 }
 
-impl Come {
-    fn newcomer(&self) -> NodesArgs {
+impl JoinArgs {
+    fn new_node(&self) -> NodesArgs {
         NodesArgs::new(vec![self.node.clone()], self.credentials.clone())
     }
 
     /// Returns the existing members. Excludes the new node, which MILLPOND_URL may also list.
     fn cluster(&self) -> NodesArgs {
         let others: Vec<String> = self.to.iter().filter(|url| **url != self.node).cloned().collect();
-        self.newcomer().others(if others.is_empty() { self.to.clone() } else { others })
+        self.new_node().with_nodes(if others.is_empty() { self.to.clone() } else { others })
     }
 
     /// Fetches the new node's membership from an unauthenticated route, because a node has no tokens until it has joined.
-    async fn membership(&self) -> Result<Membership> {
-        let answer = fetch(&self.newcomer(), "/livez?format=json").await;
+    async fn membership(&self) -> Result<MembershipStatus> {
+        let answer = fetch(&self.new_node(), "/livez?format=json").await;
         let answer =
             answer.with_context(|| format!("cannot get the identity of {}; check that it is running", self.node))?;
         match serde_json::from_slice(&answer) {
@@ -216,40 +216,40 @@ impl Come {
     }
 
     async fn report(&self) -> Result<NodeReport> {
-        ask(&self.newcomer(), "/api/v1/node").await.with_context(|| format!("cannot get the identity of {}", self.node))
+        fetch_json(&self.new_node(), "/api/v1/node").await.with_context(|| format!("cannot get the identity of {}", self.node))
     }
 
     /// Returns the identity of the new node and the state of the cluster that it is to join.
-    async fn introduce(&self) -> Result<(Applicant, ClusterReport)> {
+    async fn identify(&self) -> Result<(JoinCandidate, ClusterReport)> {
         let membership = self.membership().await?;
         let target = cluster(&self.cluster()).await?;
         ensure!(target.cluster.is_some(), "node {} has not formed a cluster yet", target.seen_from);
-        if let Membership::None(applicant) = membership {
+        if let MembershipStatus::None(applicant) = membership {
             return Ok((applicant, target));
         }
         let report = self.report().await;
         let report =
             report.context("the node already belongs to a cluster; a new node needs an empty data directory")?;
         check_cluster(&report, &target)?;
-        Ok((report.applicant(), target))
+        Ok((report.join_candidate(), target))
     }
 }
 
-async fn add(args: &Come) -> Result<()> {
-    let (applicant, _) = args.introduce().await?;
-    let Applicant { node, store, address, zone, .. } = &applicant;
+async fn add(args: &JoinArgs) -> Result<()> {
+    let (applicant, _) = args.identify().await?;
+    let JoinCandidate { node, store: data_dir, address, zone, .. } = &applicant;
     ensure!(!address.is_empty(), "node {node} does not report a peer address");
-    let body = json!({ "node": node, "store": store, "address": address, "zone": zone });
+    let body = json!({ "node": node, "store": data_dir, "address": address, "zone": zone });
     post(&args.cluster(), "/api/v1/nodes", &body).await?;
-    come(args, &applicant, "was added to the cluster").await
+    finish_join(args, &applicant, "was added to the cluster").await
 }
 
-async fn replace(args: &Come) -> Result<()> {
-    let (applicant, target) = args.introduce().await?;
-    let Applicant { node, store, .. } = &applicant;
+async fn replace(args: &JoinArgs) -> Result<()> {
+    let (applicant, target) = args.identify().await?;
+    let JoinCandidate { node, store: data_dir, .. } = &applicant;
     member(&target, node.0)?;
-    post(&args.cluster(), &format!("/api/v1/nodes/{node}/replace"), &json!({ "store": store })).await?;
-    come(args, &applicant, "rejoined the cluster with a new data directory").await
+    post(&args.cluster(), &format!("/api/v1/nodes/{node}/replace"), &json!({ "store": data_dir })).await?;
+    finish_join(args, &applicant, "rejoined the cluster with a new data directory").await
 }
 
 /// Fails if the node belongs to another cluster. If it already belongs to this one, the command is being retried.
@@ -262,109 +262,109 @@ fn check_cluster(report: &NodeReport, target: &ClusterReport) -> Result<()> {
     }
 }
 
-async fn come(args: &Come, applicant: &Applicant, words: &str) -> Result<()> {
+async fn finish_join(args: &JoinArgs, applicant: &JoinCandidate, message: &str) -> Result<()> {
     let node = applicant.node;
     if !args.no_wait {
-        let look = async || Ok(joined(applicant, &args.membership().await?, &cluster(&args.cluster()).await?));
-        let waited = wait(Some(FOLLOWS_WITHIN), look).await;
-        waited.with_context(|| format!("node {node} {words}, but has not caught up yet"))?;
+        let look = async || Ok(join_status(applicant, &args.membership().await?, &cluster(&args.cluster()).await?));
+        let waited = wait(Some(CATCH_UP_TIMEOUT), look).await;
+        waited.with_context(|| format!("node {node} {message}, but has not caught up yet"))?;
     }
-    told(
+    print_result(
         args.json,
         &json!({ "node": node, "store": applicant.store, "follows": !args.no_wait }),
-        &format!("node {node} {words}"),
+        &format!("node {node} {message}"),
     )?;
     Ok(())
 }
 
 /// Checks whether the node is connected to the cluster and has caught up with its metadata.
-fn joined(node: &Applicant, membership: &Membership, cluster: &ClusterReport) -> Look {
+fn join_status(node: &JoinCandidate, membership: &MembershipStatus, cluster: &ClusterReport) -> PollStatus {
     let id = node.node;
     let Ok(member) = member(cluster, id.0) else {
-        return Look::Wait(format!("node {} does not know about node {id} yet", cluster.seen_from));
+        return PollStatus::Wait(format!("node {} does not know about node {id} yet", cluster.seen_from));
     };
     if member.store != node.store {
-        return Look::Wait(format!(
+        return PollStatus::Wait(format!(
             "node {} still has the old data directory of node {id} on record",
             cluster.seen_from
         ));
     }
     let connected = ["connected", "self"].contains(&member.link.as_str());
     match (membership, connected) {
-        (Membership::None(Applicant { waits: Some(waits), .. }), _) => Look::Wait(format!("node {id}: {waits}")),
+        (MembershipStatus::None(JoinCandidate { waits: Some(waits), .. }), _) => PollStatus::Wait(format!("node {id}: {waits}")),
         (_, false) => {
             let reason = member.reason.as_deref().map(|reason| format!(": {reason}")).unwrap_or_default();
-            Look::Wait(format!("link from node {} to node {id}: {}{reason}", cluster.seen_from, member.link))
+            PollStatus::Wait(format!("link from node {} to node {id}: {}{reason}", cluster.seen_from, member.link))
         }
-        (Membership::None(_) | Membership::Joining, true) => {
-            Look::Wait(format!("node {id} is catching up with the cluster metadata"))
+        (MembershipStatus::None(_) | MembershipStatus::Joining, true) => {
+            PollStatus::Wait(format!("node {id} is catching up with the cluster metadata"))
         }
-        (Membership::Member, true) => Look::Done(format!("node {id} has caught up")),
+        (MembershipStatus::Member, true) => PollStatus::Done(format!("node {id} has caught up")),
     }
 }
 
-async fn drain(Drain { one, no_wait }: &Drain) -> Result<()> {
+async fn drain(DrainArgs { one, no_wait }: &DrainArgs) -> Result<()> {
     let id = one.id;
     post(&one.nodes, &format!("/api/v1/nodes/{id}/drain"), &json!({})).await?;
     if *no_wait {
         // The drain is committed, so failing to fetch the cluster state is not an error.
         let seen = cluster(&one.nodes).await.ok();
-        let why = seen.and_then(|seen| nowhere(&seen, member(&seen, id).ok()?));
+        let why = seen.and_then(|seen| drain_blocker(&seen, member(&seen, id).ok()?));
         let more = why.as_ref().map(|why| format!("; {why}")).unwrap_or_default();
         let words = format!("node {id} is draining{more}");
-        told(one.json, &json!({ "node": id, "draining": true, "waits": why }), &words)?;
+        print_result(one.json, &json!({ "node": id, "draining": true, "waits": why }), &words)?;
         return Ok(());
     }
     let mut most = None;
-    let look = async || Ok(drained(&cluster(&one.nodes).await?, id, &mut most));
-    let said = wait(None, look).await?;
-    told(one.json, &json!({ "node": id, "empty": true }), &said)?;
+    let look = async || Ok(drain_status(&cluster(&one.nodes).await?, id, &mut most));
+    let message = wait(None, look).await?;
+    print_result(one.json, &json!({ "node": id, "empty": true }), &message)?;
     Ok(())
 }
 
 /// Checks whether a node is empty. `most` tracks the highest replica count seen since the drain began.
-fn drained(cluster: &ClusterReport, id: u64, most: &mut Option<usize>) -> Look {
+fn drain_status(cluster: &ClusterReport, id: u64, most: &mut Option<usize>) -> PollStatus {
     let member = match member(cluster, id) {
         Ok(member) => member,
-        Err(error) => return Look::Failed(error.to_string()),
+        Err(error) => return PollStatus::Failed(error.to_string()),
     };
     if member.state == "active" {
         return match most {
-            Some(_) => Look::Failed(format!("the drain of node {id} was cancelled")),
-            None => Look::Wait(format!("node {} does not know about the drain yet", cluster.seen_from)),
+            Some(_) => PollStatus::Failed(format!("the drain of node {id} was cancelled")),
+            None => PollStatus::Wait(format!("node {} does not know about the drain yet", cluster.seen_from)),
         };
     }
     let moves = cluster.moves.iter().filter(|under_way| under_way.from == Some(member.node));
     let moves: Vec<_> = moves.map(|under_way| format!("{} ({})", under_way.shard, under_way.stage)).collect();
     if member.is_empty() && moves.is_empty() {
-        return Look::Done(format!("node {id} is empty; remove it with `millpond node remove {id}`"));
+        return PollStatus::Done(format!("node {id} is empty; remove it with `millpond node remove {id}`"));
     }
     let left = member.replicas + member.lost + member.joining + usize::from(member.votes);
     let all = *most.insert(left.max(most.unwrap_or(0)));
     let under_way = if moves.is_empty() {
-        nowhere(cluster, member).unwrap_or_else(|| "no moves in progress".to_owned())
+        drain_blocker(cluster, member).unwrap_or_else(|| "no moves in progress".to_owned())
     } else {
         moves.join(", ")
     };
-    Look::Wait(format!("{left} of {all} replicas left on node {id}; {under_way}"))
+    PollStatus::Wait(format!("{left} of {all} replicas left on node {id}; {under_way}"))
 }
 
 /// Returns an explanation if too few other nodes are active to take over the node's replicas.
-fn nowhere(cluster: &ClusterReport, member: &MemberReport) -> Option<String> {
+fn drain_blocker(cluster: &ClusterReport, member: &MemberReport) -> Option<String> {
     let id = member.node;
     let others = cluster.nodes.iter().filter(|other| other.node != id && other.state == "active").count();
-    let copies = cluster.copies as usize;
-    (member.replicas + member.lost > 0 && others < copies).then(|| {
+    let replicas = cluster.copies as usize;
+    (member.replicas + member.lost > 0 && others < replicas).then(|| {
         format!(
-            "its replicas cannot be moved, because each shard needs {copies} replicas and only {others} other nodes are active: add \
+            "its replicas cannot be moved, because each shard needs {replicas} replicas and only {others} other nodes are active: add \
              a node with `millpond node add`, or cancel the drain with `millpond node undrain {id}`"
         )
     })
 }
 
-async fn undrain(args: &One) -> Result<()> {
+async fn undrain(args: &NodeIdArgs) -> Result<()> {
     post(&args.nodes, &format!("/api/v1/nodes/{}/undrain", args.id), &json!({})).await?;
-    told(
+    print_result(
         args.json,
         &json!({ "node": args.id, "draining": false }),
         &format!("node {} can hold replicas again", args.id),
@@ -372,16 +372,16 @@ async fn undrain(args: &One) -> Result<()> {
     Ok(())
 }
 
-async fn remove(args: &One) -> Result<()> {
+async fn remove(args: &NodeIdArgs) -> Result<()> {
     let id = args.id;
     if let Err(error) = post(&args.nodes, &format!("/api/v1/nodes/{id}/remove"), &json!({})).await {
-        let hint = cluster(&args.nodes).await.ok().and_then(|cluster| in_the_way(&cluster, id));
+        let hint = cluster(&args.nodes).await.ok().and_then(|cluster| removal_blocker(&cluster, id));
         return Err(match hint {
             Some(hint) => anyhow::anyhow!("{error}; {hint}"),
             None => error,
         });
     }
-    told(
+    print_result(
         args.json,
         &json!({ "node": id, "removed": true }),
         &format!("node {id} was removed from the cluster; stop its process"),
@@ -390,7 +390,7 @@ async fn remove(args: &One) -> Result<()> {
 }
 
 /// Describes what prevents the removal of a node, if anything.
-fn in_the_way(cluster: &ClusterReport, id: u64) -> Option<String> {
+fn removal_blocker(cluster: &ClusterReport, id: u64) -> Option<String> {
     let member = member(cluster, id).ok()?;
     let moves: Vec<_> = cluster
         .moves
@@ -410,11 +410,11 @@ fn in_the_way(cluster: &ClusterReport, id: u64) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use millpond::id::{Boot, NodeId};
+    use millpond::id::{BootId, NodeId};
     use millpond_api::moves::MoveReport;
 
     use super::*;
-    use crate::commands::admin::tests::{a_cluster, a_member};
+    use crate::commands::admin::tests::{test_cluster, test_member};
 
     fn new_node() -> NodeReport {
         NodeReport {
@@ -422,7 +422,7 @@ mod tests {
             name: "four".to_owned(),
             version: String::new(),
             store: "0".repeat(32),
-            boot: Boot(1),
+            boot: BootId(1),
             address: "127.0.0.1:4104".to_owned(),
             http: "127.0.0.1:3104".to_owned(),
             zone: String::new(),
@@ -433,7 +433,7 @@ mod tests {
         }
     }
 
-    fn a_move(from: u64) -> MoveReport {
+    fn test_move(from: u64) -> MoveReport {
         MoveReport {
             id: 5,
             shard: "shard-3".to_owned(),
@@ -448,25 +448,25 @@ mod tests {
 
     #[test]
     fn a_node_has_joined_once_it_is_known_connected_and_caught_up() {
-        let waits = |look: Look, word: &str| matches!(&look, Look::Wait(said) if said.contains(word));
-        let joined = |node: &NodeReport, cluster: &ClusterReport| {
-            joined(&node.clone().applicant(), &node.clone().membership(), cluster)
+        let waits = |look: PollStatus, word: &str| matches!(&look, PollStatus::Wait(message) if message.contains(word));
+        let join_status = |node: &NodeReport, cluster: &ClusterReport| {
+            join_status(&node.clone().join_candidate(), &node.clone().membership(), cluster)
         };
-        let (node, known) = (new_node(), a_cluster(vec![a_member(4, 0)]));
-        assert!(waits(joined(&node, &a_cluster(vec![])), "does not know about node 4"));
+        let (node, known) = (new_node(), test_cluster(vec![test_member(4, 0)]));
+        assert!(waits(join_status(&node, &test_cluster(vec![])), "does not know about node 4"));
         let blank = NodeReport { cluster: None, waits: Some("waiting for node 1".to_owned()), ..node.clone() };
-        assert!(waits(joined(&blank, &known), "waiting for node 1"));
-        let apart = MemberReport { link: "refused".to_owned(), reason: Some("why".to_owned()), ..a_member(4, 0) };
-        assert!(waits(joined(&node, &a_cluster(vec![apart])), "refused: why"));
-        assert!(waits(joined(&NodeReport { state: None, ..node.clone() }, &known), "is catching up"));
-        let replaced = MemberReport { store: "1".repeat(32), ..a_member(4, 0) };
-        assert!(waits(joined(&node, &a_cluster(vec![replaced])), "old data directory"));
-        assert_eq!(joined(&node, &known), Look::Done("node 4 has caught up".to_owned()));
+        assert!(waits(join_status(&blank, &known), "waiting for node 1"));
+        let apart = MemberReport { link: "refused".to_owned(), reason: Some("why".to_owned()), ..test_member(4, 0) };
+        assert!(waits(join_status(&node, &test_cluster(vec![apart])), "refused: why"));
+        assert!(waits(join_status(&NodeReport { state: None, ..node.clone() }, &known), "is catching up"));
+        let replaced = MemberReport { store: "1".repeat(32), ..test_member(4, 0) };
+        assert!(waits(join_status(&node, &test_cluster(vec![replaced])), "old data directory"));
+        assert_eq!(join_status(&node, &known), PollStatus::Done("node 4 has caught up".to_owned()));
     }
 
     #[test]
     fn a_node_of_another_cluster_is_not_added() {
-        let target = a_cluster(vec![]);
+        let target = test_cluster(vec![]);
         assert!(check_cluster(&new_node(), &target).is_ok());
         assert!(check_cluster(&NodeReport { cluster: None, ..new_node() }, &target).is_ok());
         let other = NodeReport { cluster: Some("d".to_owned()), ..new_node() };
@@ -476,56 +476,56 @@ mod tests {
     #[test]
     fn a_drain_finishes_when_no_replicas_or_moves_remain() {
         let mut most = None;
-        let heard = drained(&a_cluster(vec![a_member(2, 0)]), 2, &mut most);
-        assert!(matches!(&heard, Look::Wait(said) if said.contains("does not know about the drain")), "{heard:?}");
-        let draining = |replicas, votes| MemberReport { state: "draining".to_owned(), votes, ..a_member(2, replicas) };
-        let others = || [1, 3, 4].map(|id| a_member(id, 3)).to_vec();
+        let received = drain_status(&test_cluster(vec![test_member(2, 0)]), 2, &mut most);
+        assert!(matches!(&received, PollStatus::Wait(message) if message.contains("does not know about the drain")), "{received:?}");
+        let draining = |replicas, votes| MemberReport { state: "draining".to_owned(), votes, ..test_member(2, replicas) };
+        let others = || [1, 3, 4].map(|id| test_member(id, 3)).to_vec();
         let mut look = |replicas, votes, moves: Vec<MoveReport>| {
             let nodes = [others(), vec![draining(replicas, votes)]].concat();
-            drained(&ClusterReport { moves, ..a_cluster(nodes) }, 2, &mut most)
+            drain_status(&ClusterReport { moves, ..test_cluster(nodes) }, 2, &mut most)
         };
         assert_eq!(
             look(3, true, vec![]),
-            Look::Wait("4 of 4 replicas left on node 2; no moves in progress".to_owned())
+            PollStatus::Wait("4 of 4 replicas left on node 2; no moves in progress".to_owned())
         );
-        let Look::Wait(said) = look(1, false, vec![a_move(2)]) else { panic!("the drain should still be in progress") };
-        assert_eq!(said, "1 of 4 replicas left on node 2; shard-3 (copying a snapshot)");
-        assert!(matches!(look(0, false, vec![a_move(2)]), Look::Wait(_)));
-        assert!(matches!(look(0, false, vec![a_move(3)]), Look::Done(_)));
-        let ended = a_cluster(vec![a_member(2, 1)]);
-        assert!(matches!(drained(&ended, 2, &mut most), Look::Failed(said) if said.contains("was cancelled")));
+        let PollStatus::Wait(message) = look(1, false, vec![test_move(2)]) else { panic!("the drain should still be in progress") };
+        assert_eq!(message, "1 of 4 replicas left on node 2; shard-3 (copying a snapshot)");
+        assert!(matches!(look(0, false, vec![test_move(2)]), PollStatus::Wait(_)));
+        assert!(matches!(look(0, false, vec![test_move(3)]), PollStatus::Done(_)));
+        let ended = test_cluster(vec![test_member(2, 1)]);
+        assert!(matches!(drain_status(&ended, 2, &mut most), PollStatus::Failed(message) if message.contains("was cancelled")));
     }
 
     #[test]
     fn a_drain_without_enough_target_nodes_suggests_a_fix() {
         let look = |others: &[u64], replicas| {
-            let draining = MemberReport { state: "draining".to_owned(), ..a_member(2, replicas) };
-            let nodes = others.iter().map(|id| a_member(*id, 3)).chain([draining]).collect();
-            let Look::Wait(said) = drained(&a_cluster(nodes), 2, &mut None) else {
+            let draining = MemberReport { state: "draining".to_owned(), ..test_member(2, replicas) };
+            let nodes = others.iter().map(|id| test_member(*id, 3)).chain([draining]).collect();
+            let PollStatus::Wait(message) = drain_status(&test_cluster(nodes), 2, &mut None) else {
                 panic!("the drain should still be in progress")
             };
-            said
+            message
         };
-        let said = look(&[1, 3], 3);
-        assert!(said.contains("3 replicas and only 2 other nodes are active") && said.contains("undrain 2"), "{said}");
+        let message = look(&[1, 3], 3);
+        assert!(message.contains("3 replicas and only 2 other nodes are active") && message.contains("undrain 2"), "{message}");
         assert!(look(&[1, 3, 4], 3).ends_with("no moves in progress"));
     }
 
     #[test]
     fn a_blocked_removal_reports_the_reason() {
-        let way = |member: MemberReport, moves| in_the_way(&ClusterReport { moves, ..a_cluster(vec![member]) }, 2);
-        assert_eq!(way(a_member(2, 3), vec![]).unwrap(), "it holds 3 shards: run `millpond node drain 2` first");
-        let draining = MemberReport { state: "draining".to_owned(), votes: true, ..a_member(2, 0) };
+        let way = |member: MemberReport, moves| removal_blocker(&ClusterReport { moves, ..test_cluster(vec![member]) }, 2);
+        assert_eq!(way(test_member(2, 3), vec![]).unwrap(), "it holds 3 shards: run `millpond node drain 2` first");
+        let draining = MemberReport { state: "draining".to_owned(), votes: true, ..test_member(2, 0) };
         assert!(way(draining, vec![]).unwrap().contains("a vote in the metadata group: the drain"));
-        assert_eq!(way(a_member(2, 0), vec![a_move(2)]).unwrap(), "wait for move 5 of shard-3");
-        assert_eq!(way(a_member(2, 0), vec![]), None);
+        assert_eq!(way(test_member(2, 0), vec![test_move(2)]).unwrap(), "wait for move 5 of shard-3");
+        assert_eq!(way(test_member(2, 0), vec![]), None);
     }
 
     #[test]
     fn the_list_shows_moves_and_why_a_node_is_not_connected() {
         let (link, reason) = ("refused".to_owned(), Some("another store".to_owned()));
-        let apart = MemberReport { link, reason, lost: 3, joining: 2, ..a_member(2, 1) };
-        let cluster = ClusterReport { moves: vec![a_move(2)], ..a_cluster(vec![a_member(1, 2), apart]) };
+        let apart = MemberReport { link, reason, lost: 3, joining: 2, ..test_member(2, 1) };
+        let cluster = ClusterReport { moves: vec![test_move(2)], ..test_cluster(vec![test_member(1, 2), apart]) };
         let lines = lines(&cluster, None);
         assert_eq!(lines.len(), 5);
         assert!(lines[0].0.starts_with("NODE") && lines[1].1.is_none() && lines[2].1 == Some("error"));

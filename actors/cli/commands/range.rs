@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::error::ErrorKind;
-use millpond_actors::moment;
+use millpond_actors::timestamp;
 
 use super::now;
 
@@ -12,13 +12,13 @@ use super::now;
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RangeArgs {
     /// Length of the time range, counted back from --to: 90s, 15m, 1h30m, 2d
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = moment::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = timestamp::parse_duration)]
     since: Duration,
     /// Start of the range, instead of --since: RFC 3339, Unix time in s, ms, us or ns, `now`, or a duration ago such as 15m
-    #[arg(long, value_name = "TIME", value_parser = moment_argument, conflicts_with = "since")]
+    #[arg(long, value_name = "TIME", value_parser = time_argument, conflicts_with = "since")]
     from: Option<i64>,
     /// End of the range, in the same formats as --from; defaults to now
-    #[arg(long, value_name = "TIME", value_parser = moment_argument)]
+    #[arg(long, value_name = "TIME", value_parser = time_argument)]
     to: Option<i64>,
 }
 
@@ -33,15 +33,15 @@ impl RangeArgs {
         if from <= to {
             return Ok((from, to));
         }
-        let (from, to) = (moment::format(from), moment::format(to));
+        let (from, to) = (timestamp::format(from), timestamp::format(to));
         let what = format!("the range ends at {to}, before it starts at {from}\n");
         Err(clap::Error::raw(ErrorKind::ValueValidation, what))
     }
 }
 
 /// Parses an absolute or relative time argument.
-fn moment_argument(text: &str) -> Result<i64, String> {
-    moment_at(text, now()).ok_or_else(|| {
+fn time_argument(text: &str) -> Result<i64, String> {
+    parse_time(text, now()).ok_or_else(|| {
         format!(
             "`{text}` is not a valid time; use RFC 3339 such as 2026-11-21T08:00:00Z, Unix time in s, ms, us or ns, now, or \
              15m for fifteen minutes ago"
@@ -49,12 +49,12 @@ fn moment_argument(text: &str) -> Result<i64, String> {
     })
 }
 
-fn moment_at(text: &str, now: i64) -> Option<i64> {
-    let ago = |text| Some(now.saturating_sub(i64::try_from(moment::parse_duration(text).ok()?.as_nanos()).ok()?));
+fn parse_time(text: &str, now: i64) -> Option<i64> {
+    let ago = |text| Some(now.saturating_sub(i64::try_from(timestamp::parse_duration(text).ok()?.as_nanos()).ok()?));
     match text.strip_prefix("now") {
         Some("") => Some(now),
         Some(rest) => ago(rest.strip_prefix('-')?),
-        None => moment::parse(text).or_else(|| ago(text)),
+        None => timestamp::parse(text).or_else(|| ago(text)),
     }
 }
 
@@ -82,9 +82,9 @@ mod tests {
             ("-15m", None),
             ("yesterday", None),
         ] {
-            assert_eq!(moment_at(text, now), expected, "{text}");
+            assert_eq!(parse_time(text, now), expected, "{text}");
         }
-        assert!(moment_argument("soon").unwrap_err().contains("`soon` is not a valid time"));
+        assert!(time_argument("soon").unwrap_err().contains("`soon` is not a valid time"));
     }
 
     #[test]

@@ -5,11 +5,11 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::Args as ClapArgs;
 use millpond::id::NodeId;
-use millpond_api::moves::WishReport;
+use millpond_api::moves::ProposedMoveReport;
 use serde_json::json;
 
-use super::admin::{Look, cluster, post, table, told, wait};
-use super::{NodesArgs, ask};
+use super::admin::{PollStatus, cluster, post, table, print_result, wait};
+use super::{NodesArgs, fetch_json};
 
 /// Balance replicas and bytes across nodes and zones, and replace lost replicas
 #[derive(ClapArgs, Debug)]
@@ -34,44 +34,44 @@ pub(crate) struct Args {
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     if args.dry_run {
-        let wishes: Vec<WishReport> = ask(&args.nodes, "/api/v1/rebalance").await?;
+        let proposed: Vec<ProposedMoveReport> = fetch_json(&args.nodes, "/api/v1/rebalance").await?;
         if args.json {
-            say!("{}", serde_json::to_string(&wishes)?)?;
+            say!("{}", serde_json::to_string(&proposed)?)?;
         } else {
-            lines(&wishes).iter().try_for_each(|line| say!("{line}"))?;
+            lines(&proposed).iter().try_for_each(|line| say!("{line}"))?;
         }
         return Ok(ExitCode::SUCCESS);
     }
-    let mut still = 0;
-    let said = wait(None, async || {
-        let wishes: Vec<WishReport> = ask(&args.nodes, "/api/v1/rebalance").await?;
+    let mut idle_polls = 0;
+    let message = wait(None, async || {
+        let proposed: Vec<ProposedMoveReport> = fetch_json(&args.nodes, "/api/v1/rebalance").await?;
         let under_way = cluster(&args.nodes).await?.moves.len();
         // The plan can be briefly empty between two moves, because it is based on slightly stale reports.
-        still = if wishes.is_empty() && under_way == 0 { still + 1 } else { 0 };
-        if still > LOOKS_AT_REST {
-            return Ok(Look::Done("no moves remaining".to_owned()));
+        idle_polls = if proposed.is_empty() && under_way == 0 { idle_polls + 1 } else { 0 };
+        if idle_polls > IDLE_POLLS {
+            return Ok(PollStatus::Done("no moves remaining".to_owned()));
         }
-        if !wishes.is_empty() {
+        if !proposed.is_empty() {
             post(&args.nodes, "/api/v1/rebalance", &json!({})).await?;
         }
-        Ok(Look::Wait(format!("{under_way} moves in progress, {} planned", wishes.len())))
+        Ok(PollStatus::Wait(format!("{under_way} moves in progress, {} planned", proposed.len())))
     })
     .await?;
-    told(args.json, &json!({ "done": true }), &said)?;
+    print_result(args.json, &json!({ "done": true }), &message)?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Number of consecutive idle polls, half a second apart, after which rebalancing counts as finished.
-const LOOKS_AT_REST: u32 = 6;
+const IDLE_POLLS: u32 = 6;
 
-fn lines(wishes: &[WishReport]) -> Vec<String> {
-    if wishes.is_empty() {
+fn lines(proposed: &[ProposedMoveReport]) -> Vec<String> {
+    if proposed.is_empty() {
         return vec!["no moves needed".to_owned()];
     }
     let node = |node: Option<NodeId>| node.map_or_else(|| "-".to_owned(), |node| node.to_string());
-    let head = ["SHARD", "FROM", "TO", "WHY"].map(str::to_owned).to_vec();
-    let row = |wish: &WishReport| vec![wish.shard.clone(), node(wish.from), node(wish.to), wish.why.clone()];
-    table(&[vec![head], wishes.iter().map(row).collect()].concat())
+    let header = ["SHARD", "FROM", "TO", "WHY"].map(str::to_owned).to_vec();
+    let row = |proposed_move: &ProposedMoveReport| vec![proposed_move.shard.clone(), node(proposed_move.from), node(proposed_move.to), proposed_move.why.clone()];
+    table(&[vec![header], proposed.iter().map(row).collect()].concat())
 }
 
 #[cfg(test)]
@@ -80,14 +80,14 @@ mod tests {
 
     #[test]
     fn a_plan_is_printed_as_a_table_and_an_empty_plan_as_a_message() {
-        let wish =
-            |shard: &str, from, to, why: &str| WishReport { shard: shard.to_owned(), from, to, why: why.to_owned() };
-        let wishes = [
-            wish("shard-3", Some(NodeId(1)), Some(NodeId(4)), "rebalance"),
-            wish("shard-12", None, Some(NodeId(5)), "replication"),
+        let proposed_move =
+            |shard: &str, from, to, why: &str| ProposedMoveReport { shard: shard.to_owned(), from, to, why: why.to_owned() };
+        let proposed = [
+            proposed_move("shard-3", Some(NodeId(1)), Some(NodeId(4)), "rebalance"),
+            proposed_move("shard-12", None, Some(NodeId(5)), "replication"),
         ];
         assert_eq!(
-            lines(&wishes),
+            lines(&proposed),
             ["SHARD     FROM  TO  WHY", "shard-3   1     4   rebalance", "shard-12  -     5   replication"]
         );
         assert_eq!(lines(&[]), ["no moves needed"]);

@@ -8,7 +8,7 @@ use clap::builder::PossibleValuesParser;
 use serde_json::json;
 
 use super::NodesArgs;
-use super::admin::{agreed, post, told};
+use super::admin::{confirm, post, print_result};
 
 /// Set the replication factor to 1, 3 or 5
 #[derive(ClapArgs, Debug)]
@@ -23,7 +23,7 @@ Exit codes: 0 the change was committed, 1 it was not."#)]
 pub(crate) struct Args {
     /// Number of replicas of each shard
     #[arg(value_parser = PossibleValuesParser::new(["1", "3", "5"]))]
-    copies: String,
+    replication_factor: String,
     #[command(flatten)]
     nodes: NodesArgs,
     /// Do not ask for confirmation
@@ -35,11 +35,11 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    let copies: u32 = args.copies.parse()?;
-    if copies == 1 {
-        agreed(args.yes, "With a replication factor of 1, losing a node loses its records.")?;
+    let replication_factor: u32 = args.replication_factor.parse()?;
+    if replication_factor == 1 {
+        confirm(args.yes, "With a replication factor of 1, losing a node loses its records.")?;
     }
-    post(&args.nodes, "/api/v1/replication", &json!({ "copies": copies })).await?;
-    told(args.json, &json!({ "copies": copies }), &format!("replication factor set to {copies}"))?;
+    post(&args.nodes, "/api/v1/replication", &json!({ "copies": replication_factor })).await?;
+    print_result(args.json, &json!({ "copies": replication_factor }), &format!("replication factor set to {replication_factor}"))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -5,18 +5,18 @@ use std::process::{Command, Stdio};
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::Paint;
-use super::width::columns;
+use super::TextStyle;
+use super::width::display_width;
 
 /// Columns and rows to assume if the terminal does not report its size.
-const SIZE_UNKNOWN: (usize, usize) = (80, 24);
+const DEFAULT_SIZE: (usize, usize) = (80, 24);
 /// Shell exit codes for a command that is not executable or not found.
-const NOT_RUN: [i32; 2] = [126, 127];
+const COMMAND_NOT_RUN_CODES: [i32; 2] = [126, 127];
 
 /// The properties of standard output.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Screen {
-    pub(crate) paint: Paint,
+    pub(crate) paint: TextStyle,
     /// Whether the locale supports UTF-8.
     pub(crate) unicode: bool,
     /// Columns and rows of the terminal; `None` for a pipe.
@@ -28,11 +28,11 @@ impl Screen {
         let size = io::stdout().is_terminal().then(|| {
             let size = rustix::termios::tcgetwinsize(io::stdout());
             let size = size.map_or((0, 0), |size| (usize::from(size.ws_col), usize::from(size.ws_row)));
-            if size.0 == 0 || size.1 == 0 { SIZE_UNKNOWN } else { size }
+            if size.0 == 0 || size.1 == 0 { DEFAULT_SIZE } else { size }
         });
         let mut named = ["LC_ALL", "LC_CTYPE", "LANG"].iter().filter_map(|name| std::env::var(name).ok());
         let unicode = named.find(|value| !value.is_empty()).is_some_and(|locale| is_utf8(&locale));
-        Self { paint: Paint::stdout(), unicode, size }
+        Self { paint: TextStyle::stdout(), unicode, size }
     }
 
     /// Returns the terminal width, or `None` for a pipe.
@@ -46,13 +46,13 @@ impl Screen {
     }
 
     /// Returns the width available for a chart: the terminal width, or for a pipe `COLUMNS` or 80.
-    pub(crate) fn canvas(&self) -> usize {
-        let told = || std::env::var("COLUMNS").ok()?.parse().ok().filter(|columns| *columns > 0);
-        self.width().or_else(told).unwrap_or(SIZE_UNKNOWN.0)
+    pub(crate) fn chart_width(&self) -> usize {
+        let from_env = || std::env::var("COLUMNS").ok()?.parse().ok().filter(|columns| *columns > 0);
+        self.width().or_else(from_env).unwrap_or(DEFAULT_SIZE.0)
     }
 
     /// Reports an empty result if both standard output and standard error are terminals.
-    pub(crate) fn say_nothing_found(&self) {
+    pub(crate) fn report_empty_result(&self) {
         if self.size.is_some() && io::stderr().is_terminal() {
             eprintln!("nothing found");
         }
@@ -89,22 +89,22 @@ fn pager(named: Option<String>) -> Option<String> {
 /// Returns the number of terminal rows that `text` occupies. Long lines wrap, and escape sequences have no width.
 fn rows(text: &[u8], width: usize) -> usize {
     let text = String::from_utf8_lossy(text);
-    text.lines().map(|line| visible(line).div_ceil(width).max(1)).sum()
+    text.lines().map(|line| visible_width(line).div_ceil(width).max(1)).sum()
 }
 
 /// Returns the display width of a line, ignoring colour sequences.
-fn visible(line: &str) -> usize {
+fn visible_width(line: &str) -> usize {
     let mut plain = String::with_capacity(line.len());
     let mut colour = false;
-    for letter in line.chars() {
-        match letter {
+    for character in line.chars() {
+        match character {
             '\x1b' => colour = true,
             'm' if colour => colour = false,
             _ if colour => {}
-            _ => plain.push(letter),
+            _ => plain.push(character),
         }
     }
-    columns(&plain)
+    display_width(&plain)
 }
 
 /// Pipes `text` to a pager and waits for it to exit. Returns false if the pager could not be run.
@@ -121,7 +121,7 @@ fn page(command: &str, text: &[u8]) -> io::Result<bool> {
     let written = input.write_all(text);
     drop(input);
     let status = pager.wait()?;
-    if status.code().is_some_and(|code| NOT_RUN.contains(&code)) {
+    if status.code().is_some_and(|code| COMMAND_NOT_RUN_CODES.contains(&code)) {
         return Ok(false);
     }
     match written {

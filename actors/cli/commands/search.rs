@@ -8,57 +8,57 @@ use anyhow::{Error, Result, bail};
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 
-use super::width::columns;
-use super::{NodesArgs, in_words, silence, unanswered, url_query};
+use super::width::display_width;
+use super::{NodesArgs, format_error_chain, describe_no_response, no_response_error, url_query};
 
 /// Longer than the node's own query timeout.
-const PATIENCE: Duration = Duration::from_secs(65);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(65);
 /// The exit codes that grep uses.
 const NOTHING_FOUND: u8 = 1;
 const FAILED: u8 = 2;
 
 /// Requests `path` under `/loki/api/v1/` from each node until one succeeds. A 4xx response is final. If it is a parse error, its position
 /// in `query` is marked.
-pub(super) async fn ask(nodes: &NodesArgs, path: &str, pairs: &[(&str, &str)], query: Option<&str>) -> Result<Bytes> {
-    let client = nodes.client(PATIENCE)?;
-    let (mut silent, mut failed) = (Vec::new(), None);
+pub(super) async fn query_api(nodes: &NodesArgs, path: &str, pairs: &[(&str, &str)], query: Option<&str>) -> Result<Bytes> {
+    let client = nodes.client(QUERY_TIMEOUT)?;
+    let (mut unreachable, mut failed) = (Vec::new(), None);
     for node in nodes.urls() {
         let url = format!("{node}/loki/api/v1/{path}{}", url_query(pairs));
         let flags = [("x-loki-response-encoding-flags", "categorize-labels")];
         match client.request(Method::GET, &url, &flags, Bytes::new()).await {
             Ok(answer) if answer.status.is_success() => return Ok(answer.body),
             Ok(answer) if answer.status.is_client_error() => {
-                bail!("{}", refused(&node, answer.status, &answer.text(), query));
+                bail!("{}", describe_error_response(&node, answer.status, &answer.text(), query));
             }
-            Ok(answer) => failed = Some(refused(&node, answer.status, &answer.text(), None)),
-            Err(error) => silent.push(silence(&node, &error)),
+            Ok(answer) => failed = Some(describe_error_response(&node, answer.status, &answer.text(), None)),
+            Err(error) => unreachable.push(describe_no_response(&node, &error)),
         }
     }
-    Err(failed.map_or_else(|| unanswered(&silent), Error::msg))
+    Err(failed.map_or_else(|| no_response_error(&unreachable), Error::msg))
 }
 
 /// Formats an error response. For a parse error, marks the position in the query.
-pub(super) fn refused(node: &str, status: StatusCode, text: &str, query: Option<&str>) -> String {
-    match query.and_then(|query| pointed(text, query)) {
-        Some(place) => format!("{text}\n{place}"),
+pub(super) fn describe_error_response(node: &str, status: StatusCode, text: &str, query: Option<&str>) -> String {
+    match query.and_then(|query| mark_error_position(text, query)) {
+        Some(marker) => format!("{text}\n{marker}"),
         None => format!("{node}: {status}: {text}"),
     }
 }
 
 /// Returns the query line that a parse error refers to, with a caret under the column. Returns `None` if the error has no position.
-pub(super) fn pointed(error: &str, query: &str) -> Option<String> {
+pub(super) fn mark_error_position(error: &str, query: &str) -> Option<String> {
     let (line, rest) = error.split_once("parse error at line ")?.1.split_once(", col ")?;
     let (line, column): (usize, usize) = (line.parse().ok()?, rest.split_once(':')?.0.parse().ok()?);
     let before = column.checked_sub(1)?;
     let text = query.lines().nth(line.checked_sub(1)?).unwrap_or_default();
-    let text: String = text.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).collect();
+    let text: String = text.chars().map(|character| if character.is_control() { ' ' } else { character }).collect();
     let behind_the_end = before.saturating_sub(text.chars().count());
-    let mark = columns(&text.chars().take(before).collect::<String>()) + behind_the_end;
+    let mark = display_width(&text.chars().take(before).collect::<String>()) + behind_the_end;
     Some(format!("  {text}\n  {:mark$}^", ""))
 }
 
 /// Percent-encodes text as a single URL path segment.
-pub(super) fn path_part(text: &str) -> String {
+pub(super) fn encode_path_segment(text: &str) -> String {
     let query = url_query(&[("", text)]);
     query.strip_prefix("?=").unwrap_or(&query).to_owned()
 }
@@ -66,12 +66,12 @@ pub(super) fn path_part(text: &str) -> String {
 /// Returns the exit code for a query, given whether it found anything.
 ///
 /// With `fail_empty` the codes are those of grep. Otherwise errors are passed on to the caller.
-pub(super) fn code(found: Result<bool>, fail_empty: bool) -> Result<ExitCode> {
+pub(super) fn exit_code(found: Result<bool>, fail_empty: bool) -> Result<ExitCode> {
     match found {
         Ok(false) if fail_empty => Ok(NOTHING_FOUND.into()),
         Ok(_) => Ok(ExitCode::SUCCESS),
         Err(error) if fail_empty && !is_closed_pipe(&error) => {
-            eprintln!("error: {}", in_words(&error));
+            eprintln!("error: {}", format_error_chain(&error));
             Ok(FAILED.into())
         }
         Err(error) => Err(error),
@@ -89,30 +89,30 @@ mod tests {
 
     #[test]
     fn a_path_segment_is_percent_encoded() {
-        assert_eq!(path_part("service_name"), "service_name");
-        assert_eq!(path_part("a/b?="), "a%2Fb%3F%3D");
+        assert_eq!(encode_path_segment("service_name"), "service_name");
+        assert_eq!(encode_path_segment("a/b?="), "a%2Fb%3F%3D");
     }
 
     #[test]
     fn a_parse_error_is_marked_at_its_position() {
         let error = |line, column| format!("parse error at line {line}, col {column}: syntax error: expected a string");
-        assert_eq!(pointed(&error(1, 5), r#"{a="b"}"#).unwrap(), "  {a=\"b\"}\n      ^");
-        let wide = pointed(&error(2, 5), "{a=\"日本\"}\n| 日本= x").unwrap();
+        assert_eq!(mark_error_position(&error(1, 5), r#"{a="b"}"#).unwrap(), "  {a=\"b\"}\n      ^");
+        let wide = mark_error_position(&error(2, 5), "{a=\"日本\"}\n| 日本= x").unwrap();
         assert_eq!(wide, "  | 日本= x\n        ^", "wide characters take two columns");
-        assert_eq!(pointed(&error(1, 3), "{\n").unwrap(), "  {\n    ^", "past the end of the line");
-        assert_eq!(pointed("too many series", "{}"), None);
-        assert_eq!(pointed(&error(0, 0), "{}"), None);
+        assert_eq!(mark_error_position(&error(1, 3), "{\n").unwrap(), "  {\n    ^", "past the end of the line");
+        assert_eq!(mark_error_position("too many series", "{}"), None);
+        assert_eq!(mark_error_position(&error(0, 0), "{}"), None);
     }
 
     #[test]
     fn an_empty_result_fails_only_with_fail_empty() {
-        let same = |code: ExitCode, expected: u8| format!("{code:?}") == format!("{:?}", ExitCode::from(expected));
-        assert!(same(code(Ok(false), false).unwrap(), 0));
-        assert!(same(code(Ok(true), true).unwrap(), 0));
-        assert!(same(code(Ok(false), true).unwrap(), 1));
-        assert!(same(code(Err(anyhow::anyhow!("no node")), true).unwrap(), 2));
-        assert!(code(Err(anyhow::anyhow!("no node")), false).is_err(), "the error is passed on, which exits with 1");
+        let same = |exit_code: ExitCode, expected: u8| format!("{exit_code:?}") == format!("{:?}", ExitCode::from(expected));
+        assert!(same(exit_code(Ok(false), false).unwrap(), 0));
+        assert!(same(exit_code(Ok(true), true).unwrap(), 0));
+        assert!(same(exit_code(Ok(false), true).unwrap(), 1));
+        assert!(same(exit_code(Err(anyhow::anyhow!("no node")), true).unwrap(), 2));
+        assert!(exit_code(Err(anyhow::anyhow!("no node")), false).is_err(), "the error is passed on, which exits with 1");
         let closed = || Err(io::Error::from(io::ErrorKind::BrokenPipe).into());
-        assert!(code(closed(), true).is_err(), "a closed pipe is passed on, which exits with 0");
+        assert!(exit_code(closed(), true).is_err(), "a closed pipe is passed on, which exits with 0");
     }
 }

@@ -31,7 +31,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    let asked: Vec<(&str, &str)> = args.selectors.iter().map(|selector| ("match[]", selector.as_str())).collect();
+    let params: Vec<(&str, &str)> = args.selectors.iter().map(|selector| ("match[]", selector.as_str())).collect();
     let line = |stream: &BTreeMap<String, String>| selector(stream.iter().map(|(name, value)| (&**name, &**value)));
-    args.list.run("series", &asked, line).await
+    args.list.run("series", &params, line).await
 }

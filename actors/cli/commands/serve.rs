@@ -5,16 +5,16 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::Parser;
-use millpond::class::Class;
+use millpond::class::ErrorClass;
 use millpond::cluster::Build;
 use millpond::config::{Config, LogFormat, NodeFile, TlsMode};
 use millpond::id::NodeId;
 use millpond_actors::boot::{self, BootError};
-use millpond_actors::env::End;
+use millpond_actors::env::ExitReason;
 use millpond_actors::host::settings::{self, SettingsError};
 use millpond_actors::host::telemetry;
-use millpond_actors::node::Running;
-use millpond_actors::supervision::Outcome;
+use millpond_actors::node::NodeHandle;
+use millpond_actors::supervision::RootExit;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Invalid configuration (`EX_CONFIG` in sysexits.h).
@@ -77,11 +77,11 @@ fn log_format(text: &str) -> Result<LogFormat, String> {
 
 impl Args {
     fn settings(&self) -> Result<Config, SettingsError> {
-        settings::load(self.config.as_deref(), |node| self.change(node))
+        settings::load(self.config.as_deref(), |node| self.apply_overrides(node))
     }
 
     /// Applies the command-line flags, which override the file.
-    fn change(&self, node: &mut NodeFile) {
+    fn apply_overrides(&self, node: &mut NodeFile) {
         node.data = self.data.clone().or(node.data.take());
         node.id = self.id.map(NodeId).or(node.id);
         node.http = self.http.or(node.http);
@@ -118,10 +118,10 @@ async fn serve(args: &Args, config: Config) -> anyhow::Result<ExitCode> {
     let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
     let mut hangup = signal(SignalKind::hangup()).context("cannot listen for SIGHUP")?;
-    let runs_with = config.to_toml();
+    let active_config = config.to_toml();
     let mut running = match boot::boot(config, Build::default()).await {
         Ok(running) => running,
-        Err(error) => return Ok(failed(&error)),
+        Err(error) => return Ok(report_boot_error(&error)),
     };
     tracing::info!(node = name.as_str(), url = %format!("{scheme}://{http}"), "serving");
     let outcome = loop {
@@ -129,25 +129,25 @@ async fn serve(args: &Args, config: Config) -> anyhow::Result<ExitCode> {
             outcome = running.outcome() => break outcome,
             _ = terminate.recv() => break stop(running, "SIGTERM").await,
             _ = interrupt.recv() => break stop(running, "SIGINT").await,
-            _ = hangup.recv() => read_again(args, &runs_with),
+            _ = hangup.recv() => recheck_config(args, &active_config),
         }
     };
     match outcome {
-        Outcome::Stopped => Ok(ExitCode::SUCCESS),
-        Outcome::Failed(reason) => {
+        RootExit::Stopped => Ok(ExitCode::SUCCESS),
+        RootExit::Failed(reason) => {
             eprintln!("error: the node stopped: {reason}");
-            Ok(ExitCode::from(End::Supervision as u8))
+            Ok(ExitCode::from(ExitReason::Supervision as u8))
         }
     }
 }
 
 /// Rereads the configuration on SIGHUP (`systemctl reload`) and logs the changes. They take effect at the next start.
-fn read_again(args: &Args, runs_with: &str) {
+fn recheck_config(args: &Args, active_config: &str) {
     match args.settings() {
         Ok(config) => {
             let read = config.to_toml();
             let changed: Vec<&str> =
-                read.lines().filter(|line| !runs_with.lines().any(|known| known == *line)).collect();
+                read.lines().filter(|line| !active_config.lines().any(|known| known == *line)).collect();
             if changed.is_empty() {
                 tracing::info!("the configuration is unchanged");
             } else {
@@ -161,19 +161,19 @@ fn read_again(args: &Args, runs_with: &str) {
     }
 }
 
-async fn stop(running: Running, signal: &str) -> Outcome {
+async fn stop(running: NodeHandle, signal: &str) -> RootExit {
     tracing::info!(signal, "stopping: transferring leadership to other nodes");
     let outcome = running.stop(signal).await;
     tracing::info!("stopped");
     outcome
 }
 
-fn failed(error: &BootError) -> ExitCode {
+fn report_boot_error(error: &BootError) -> ExitCode {
     eprintln!("error: {error}");
     tracing::error!(%error, "the node failed to start");
     match (error, error.class()) {
-        (BootError::Shards { .. } | BootError::Tls(_), _) => ExitCode::from(EX_CONFIG),
-        (BootError::Folder(_) | BootError::Listen { .. }, _) | (_, Class::Retry) => ExitCode::from(EX_TEMPFAIL),
-        (_, Class::Refuse | Class::Fatal) => ExitCode::from(End::Store as u8),
+        (BootError::ShardCount { .. } | BootError::Tls(_), _) => ExitCode::from(EX_CONFIG),
+        (BootError::DataDir(_) | BootError::Listen { .. }, _) | (_, ErrorClass::Retry) => ExitCode::from(EX_TEMPFAIL),
+        (_, ErrorClass::Refuse | ErrorClass::Fatal) => ExitCode::from(ExitReason::BadDataDir as u8),
     }
 }

@@ -13,15 +13,15 @@ use millpond_api::replicas::ReplicaStatus;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::admin::{Look, cluster, post, table, told, wait};
+use super::admin::{PollStatus, cluster, post, table, print_result, wait};
 use super::screen::Screen;
 use super::split_brain;
-use super::{NodesArgs, ask};
+use super::{NodesArgs, fetch_json};
 
 /// Timeout for a leadership transfer.
-const LEADS_WITHIN: Duration = Duration::from_secs(10);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the queried node may take to apply a committed move.
-const HEARD_WITHIN: Duration = Duration::from_secs(10);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// List shards, move replicas and transfer leadership
 #[derive(ClapArgs, Debug)]
@@ -46,20 +46,20 @@ enum Command {
         visible_alias = "ls",
         after_help = "Example:\n  millpond shard list --json | jq '.[] | select(.leader == null)'"
     )]
-    List(List),
-    Move(Move),
-    TransferLeader(TransferLeader),
+    List(ShardListArgs),
+    Move(MoveArgs),
+    TransferLeader(TransferLeaderArgs),
     /// Check that all nodes agree on the leader of each shard
     #[command(after_help = r#"Example:
   millpond shard split-brain-check --node http://10.0.0.1:3100
 
 Fails if two nodes lead a shard in the same term, if nodes disagree for longer than an election takes, or if a node does not
 respond."#)]
-    SplitBrainCheck(List),
+    SplitBrainCheck(ShardListArgs),
 }
 
 #[derive(ClapArgs, Debug)]
-struct List {
+struct ShardListArgs {
     #[command(flatten)]
     nodes: NodesArgs,
     /// Print the result as JSON
@@ -73,7 +73,7 @@ struct List {
   millpond shard move 3 --from 1 --to 4
 
 Waits until the new replica is a voter and the old one is removed. The move continues if you interrupt the command."#)]
-struct Move {
+struct MoveArgs {
     /// Shard number, or `metadata`
     #[arg(value_name = "SHARD", value_parser = shard_argument)]
     shard: ShardId,
@@ -99,7 +99,7 @@ struct Move {
   millpond shard transfer-leader 3 --to 2
 
 The cluster rebalances leadership later. To keep a node from leading any shard, drain it."#)]
-struct TransferLeader {
+struct TransferLeaderArgs {
     /// Shard number, or `metadata`
     #[arg(value_name = "SHARD", value_parser = shard_argument)]
     shard: ShardId,
@@ -132,23 +132,23 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::List(args) => list(&args).await,
         Command::Move(args) => begin_move(&args).await,
         Command::TransferLeader(args) => transfer_leader(&args).await,
-        Command::SplitBrainCheck(List { nodes, json }) => split_brain::run(&nodes, json).await,
+        Command::SplitBrainCheck(ShardListArgs { nodes, json }) => split_brain::run(&nodes, json).await,
     }
 }
 
-async fn list(args: &List) -> Result<ExitCode> {
+async fn list(args: &ShardListArgs) -> Result<ExitCode> {
     if args.json {
-        let shards: serde_json::Value = ask(&args.nodes, "/api/v1/shards").await?;
+        let shards: serde_json::Value = fetch_json(&args.nodes, "/api/v1/shards").await?;
         say!("{}", serde_json::to_string_pretty(&shards)?)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let mut shards: Vec<ShardView> = ask(&args.nodes, "/api/v1/shards").await?;
+    let mut shards: Vec<ShardView> = fetch_json(&args.nodes, "/api/v1/shards").await?;
     shards.sort_by_key(|shard| shard.shard);
     let cluster = cluster(&args.nodes).await?;
     let screen = Screen::stdout();
     let mut text = Vec::new();
-    for (line, level) in lines(&shards, &cluster) {
-        let line = level.map_or_else(|| screen.paint.safe(&line), |level| screen.paint.level(level, &line));
+    for (line, cluster_version) in lines(&shards, &cluster) {
+        let line = cluster_version.map_or_else(|| screen.paint.sanitize(&line), |cluster_version| screen.paint.level(cluster_version, &line));
         writeln!(text, "{line}")?;
     }
     screen.show(&text, true)?;
@@ -158,12 +158,12 @@ async fn list(args: &List) -> Result<ExitCode> {
 /// Returns the output lines, each with the log level that selects its colour.
 fn lines(shards: &[ShardView], cluster: &ClusterReport) -> Vec<(String, Option<&'static str>)> {
     let mut rows = vec![["SHARD", "LEADER", "NODES", "MOVE"].map(str::to_owned).to_vec()];
-    let mut levels = vec![Some("debug")];
+    let mut cluster_versions = vec![Some("debug")];
     for shard in shards {
         let nodes: Vec<String> = shard.replicas.iter().map(|replica| replica.node.to_string()).collect();
         let moves = cluster.moves.iter().filter(|under_way| under_way.shard == ShardId(shard.shard).to_string());
-        let place = |node: Option<NodeId>| node.map_or_else(|| "-".to_owned(), |node| node.to_string());
-        let moves = moves.map(|it| format!("{} to {} ({}): {}", place(it.from), place(it.to), it.why, it.stage));
+        let node_label = |node: Option<NodeId>| node.map_or_else(|| "-".to_owned(), |node| node.to_string());
+        let moves = moves.map(|it| format!("{} to {} ({}): {}", node_label(it.from), node_label(it.to), it.why, it.stage));
         rows.push(vec![
             shard.shard.to_string(),
             shard.leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string()),
@@ -171,7 +171,7 @@ fn lines(shards: &[ShardView], cluster: &ClusterReport) -> Vec<(String, Option<&
             moves.collect::<Vec<_>>().join(", "),
         ]);
         let few = shard.replicas.len() < cluster.copies as usize;
-        levels.push(if shard.leader.is_none() {
+        cluster_versions.push(if shard.leader.is_none() {
             Some("error")
         } else if few {
             Some("warn")
@@ -179,15 +179,15 @@ fn lines(shards: &[ShardView], cluster: &ClusterReport) -> Vec<(String, Option<&
             None
         });
     }
-    table(&rows).into_iter().zip(levels).collect()
+    table(&rows).into_iter().zip(cluster_versions).collect()
 }
 
-async fn begin_move(args: &Move) -> Result<ExitCode> {
-    let &Move { shard, from, to, .. } = args;
+async fn begin_move(args: &MoveArgs) -> Result<ExitCode> {
+    let &MoveArgs { shard, from, to, .. } = args;
     post(&args.nodes, &format!("/api/v1/shards/{}/move", path(shard)), &json!({ "from": from, "to": to })).await?;
     let value = json!({ "shard": shard.to_string(), "from": from, "to": to, "over": !args.no_wait });
     if args.no_wait {
-        told(args.json, &value, &format!("started moving {shard} from node {from} to node {to}"))?;
+        print_result(args.json, &value, &format!("started moving {shard} from node {from} to node {to}"))?;
         return Ok(ExitCode::SUCCESS);
     }
     let (mut seen, began) = (false, Instant::now());
@@ -197,14 +197,14 @@ async fn begin_move(args: &Move) -> Result<ExitCode> {
         let under_way = cluster.moves.iter().find(|under_way| under_way.shard == shard.to_string());
         seen |= under_way.is_some();
         Ok(match under_way {
-            Some(under_way) => Look::Wait(format!("move {}: {}", under_way.id, under_way.stage)),
-            None if holds => Look::Done(format!("{shard} has moved from node {from} to node {to}")),
-            None if seen || began.elapsed() > HEARD_WITHIN => Look::Failed(format!("the move of {shard} was aborted")),
-            None => Look::Wait(format!("node {} does not know about the move yet", cluster.seen_from)),
+            Some(under_way) => PollStatus::Wait(format!("move {}: {}", under_way.id, under_way.stage)),
+            None if holds => PollStatus::Done(format!("{shard} has moved from node {from} to node {to}")),
+            None if seen || began.elapsed() > APPLY_TIMEOUT => PollStatus::Failed(format!("the move of {shard} was aborted")),
+            None => PollStatus::Wait(format!("node {} does not know about the move yet", cluster.seen_from)),
         })
     };
-    let said = wait(None, look).await?;
-    told(args.json, &value, &said)?;
+    let message = wait(None, look).await?;
+    print_result(args.json, &value, &message)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -213,25 +213,25 @@ async fn holds(nodes: &NodesArgs, cluster: &ClusterReport, shard: ShardId, node:
     if shard == ShardId::METADATA {
         return Ok(cluster.nodes.iter().any(|member| member.node == node && member.votes));
     }
-    let shards: Vec<ShardView> = ask(nodes, "/api/v1/shards").await?;
+    let shards: Vec<ShardView> = fetch_json(nodes, "/api/v1/shards").await?;
     let of = shards.iter().filter(|view| view.shard == shard.0).flat_map(|view| &view.replicas);
     Ok(of.into_iter().any(|replica| replica.node == node.0))
 }
 
-async fn transfer_leader(args: &TransferLeader) -> Result<ExitCode> {
-    let &TransferLeader { shard, to, .. } = args;
+async fn transfer_leader(args: &TransferLeaderArgs) -> Result<ExitCode> {
+    let &TransferLeaderArgs { shard, to, .. } = args;
     post(&args.nodes, &format!("/api/v1/shards/{}/transfer-leader", path(shard)), &json!({ "to": to })).await?;
     let look = async || {
-        let standings: Vec<ReplicaStatus> = ask(&args.nodes, "/api/v1/replicas").await?;
-        let leader = standings.iter().find(|standing| standing.shard == shard).and_then(|standing| standing.leader);
+        let reports: Vec<ReplicaStatus> = fetch_json(&args.nodes, "/api/v1/replicas").await?;
+        let leader = reports.iter().find(|report| report.shard == shard).and_then(|report| report.leader);
         Ok(match leader {
-            Some(leader) if leader.0 == to => Look::Done(format!("node {to} leads {shard}")),
-            Some(leader) => Look::Wait(format!("node {leader} leads {shard}")),
-            None => Look::Wait(format!("{shard} has no leader")),
+            Some(leader) if leader.0 == to => PollStatus::Done(format!("node {to} leads {shard}")),
+            Some(leader) => PollStatus::Wait(format!("node {leader} leads {shard}")),
+            None => PollStatus::Wait(format!("{shard} has no leader")),
         })
     };
-    let said = wait(Some(LEADS_WITHIN), look).await?;
-    told(args.json, &json!({ "shard": shard.to_string(), "leader": to }), &said)?;
+    let message = wait(Some(TRANSFER_TIMEOUT), look).await?;
+    print_result(args.json, &json!({ "shard": shard.to_string(), "leader": to }), &message)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -241,7 +241,7 @@ mod tests {
     use millpond_api::moves::MoveReport;
 
     use super::*;
-    use crate::commands::admin::tests::{a_cluster, a_member};
+    use crate::commands::admin::tests::{test_cluster, test_member};
 
     #[test]
     fn a_shard_is_parsed_by_number_or_name() {
@@ -271,11 +271,11 @@ mod tests {
             step: None,
             copy: None,
         }];
-        let cluster = ClusterReport { moves, ..a_cluster(vec![a_member(1, 3)]) };
+        let cluster = ClusterReport { moves, ..test_cluster(vec![test_member(1, 3)]) };
         let shards = [view(0, Some(1), &[1, 2, 3]), view(1, Some(2), &[1, 2]), view(2, None, &[1, 2, 3])];
         let lines = lines(&shards, &cluster);
-        let levels: Vec<_> = lines.iter().map(|(_, level)| *level).collect();
-        assert_eq!(levels, [Some("debug"), None, Some("warn"), Some("error")]);
+        let cluster_versions: Vec<_> = lines.iter().map(|(_, cluster_version)| *cluster_version).collect();
+        assert_eq!(cluster_versions, [Some("debug"), None, Some("warn"), Some("error")]);
         assert_eq!(lines[2].0, "1      2       1 2    - to 3 (replication): caught up");
     }
 }

@@ -6,13 +6,13 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::Args as ClapArgs;
-use millpond_actors::moment;
+use millpond_actors::timestamp;
 use millpond_api::backup::BackupReport;
 use millpond_api::nodes::{ClusterReport, MemberReport};
-use millpond_api::status::{Fill, Mark, SpaceReport, StatusReport};
+use millpond_api::status::{DiskUsage, Watermark, SpaceReport, StatusReport};
 
-use super::admin::{cluster, move_words};
-use super::{NodesArgs, Paint, ask};
+use super::admin::{cluster, describe_move};
+use super::{NodesArgs, TextStyle, fetch_json};
 
 /// Show a node's readiness, replicas, moves in progress and problems
 #[derive(ClapArgs, Debug)]
@@ -31,17 +31,17 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    let status: StatusReport = ask(&args.nodes, "/api/v1/status").await?;
+    let status: StatusReport = fetch_json(&args.nodes, "/api/v1/status").await?;
     if args.json {
         say!("{}", serde_json::to_string_pretty(&status)?)?;
     } else {
         let cluster = cluster(&args.nodes).await?;
-        say!("{}", lines(&status, &cluster, Paint::stdout()).trim_end())?;
+        say!("{}", lines(&status, &cluster, TextStyle::stdout()).trim_end())?;
     }
     Ok(if status.ready { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn lines(status: &StatusReport, cluster: &ClusterReport, paint: Paint) -> String {
+fn lines(status: &StatusReport, cluster: &ClusterReport, paint: TextStyle) -> String {
     let mut text = String::new();
     let mut line = |name: &str, value: &str| {
         // Writing to a string cannot fail.
@@ -50,8 +50,8 @@ fn lines(status: &StatusReport, cluster: &ClusterReport, paint: Paint) -> String
     let title = format!("{} (node {}) of cluster {}", status.name, status.node, status.cluster);
     line("node", &paint.bold(&title));
     line("version", &format!("{}, settings {}", status.version, status.fingerprint));
-    if let Some(said) = cluster.upgrade.unfinished() {
-        line("upgrade", &paint.level("warn", &said));
+    if let Some(message) = cluster.upgrade.unfinished() {
+        line("upgrade", &paint.level("warn", &message));
     }
     line("started", &format!("{}, boot {}", status.started, status.boot));
     match &status.reason {
@@ -59,55 +59,55 @@ fn lines(status: &StatusReport, cluster: &ClusterReport, paint: Paint) -> String
         Some(reason) => line("ready", &paint.level("error", &format!("no: {reason}"))),
     }
     let myself = cluster.nodes.iter().find(|member| member.node == cluster.seen_from);
-    if let Some(said) = myself.and_then(MemberReport::clock_trouble) {
-        line("clock", &paint.level("warn", &said));
+    if let Some(message) = myself.and_then(MemberReport::clock_skew_warning) {
+        line("clock", &paint.level("warn", &message));
     }
-    if let Some(said) = disk(&status.space.disk) {
-        let level = if status.space.disk.mark == Mark::Refusing { "error" } else { "warn" };
-        line("disk", &if status.space.disk.mark == Mark::None { said } else { paint.level(level, &said) });
+    if let Some(message) = disk(&status.space.disk) {
+        let cluster_version = if status.space.disk.mark == Watermark::Refusing { "error" } else { "warn" };
+        line("disk", &if status.space.disk.mark == Watermark::None { message } else { paint.level(cluster_version, &message) });
     }
     if status.space.dropped_segments > 0 {
         let SpaceReport { dropped_segments, dropped_bytes, .. } = status.space;
         line("retention", &format!("removed {dropped_segments} segments of {dropped_bytes} bytes"));
     }
     for refused in &status.refused {
-        let (records, ago) = (super::counted(refused.records, "records"), refused.seconds_ago);
-        let said = format!(
+        let (records, ago) = (super::pluralize(refused.records, "records"), refused.seconds_ago);
+        let message = format!(
             "{records} sent via {} not stored, most recently {ago} s ago: {}",
             refused.protocol, refused.reason
         );
-        line("refused", &paint.level("warn", &said));
+        line("refused", &paint.level("warn", &message));
     }
     let mut roles: BTreeMap<String, usize> = BTreeMap::new();
     for replica in status.parts.iter().filter(|part| part.kind == "replica") {
         let role = replica.details.get("role").map_or_else(|| "unknown".to_owned(), |role| role.to_lowercase());
         *roles.entry(role).or_default() += 1;
     }
-    line("replicas", &counted(roles.into_iter()));
-    line("actors", &counted(status.actors.iter().map(|(state, count)| (state, *count))));
+    line("replicas", &format_counts(roles.into_iter()));
+    line("actors", &format_counts(status.actors.iter().map(|(state, count)| (state, *count))));
     line("restarts", &status.restarts.to_string());
-    if let Some(said) = backup(&status.backup) {
-        line("backup", &said);
+    if let Some(message) = backup(&status.backup) {
+        line("backup", &message);
     }
     for under_way in &cluster.moves {
-        line("moves", &move_words(under_way));
+        line("moves", &describe_move(under_way));
     }
     for part in status.parts.iter().filter(|part| part.last_reason.is_some()) {
         let reason = part.last_reason.as_deref().unwrap_or_default();
-        let said = format!("{} is {} after {} restarts: {reason}", part.name, part.state, part.restarts);
-        line("restarted", &paint.level("warn", &said));
+        let message = format!("{} is {} after {} restarts: {reason}", part.name, part.state, part.restarts);
+        line("restarted", &paint.level("warn", &message));
     }
     text
 }
 
 /// Describes the disk usage. Returns `None` if it has not been measured yet.
-fn disk(fill: &Fill) -> Option<String> {
-    let Fill { free_bytes, total_bytes, mark } = fill;
+fn disk(fill: &DiskUsage) -> Option<String> {
+    let DiskUsage { free_bytes, total_bytes, mark } = fill;
     let used = fill.used_percent();
     let mark = match mark {
-        Mark::None => "",
-        Mark::Warning => ": above the warning watermark; free up space or add a node",
-        Mark::Refusing => ": writes are rejected; free up space or add a node",
+        Watermark::None => "",
+        Watermark::Warning => ": above the warning watermark; free up space or add a node",
+        Watermark::Refusing => ": writes are rejected; free up space or add a node",
     };
     (*total_bytes > 0).then(|| format!("{used} % used, {} MiB free{mark}", free_bytes >> 20))
 }
@@ -115,18 +115,18 @@ fn disk(fill: &Fill) -> Option<String> {
 /// Describes the backup status. Returns `None` if no backup was scheduled or run.
 fn backup(report: &BackupReport) -> Option<String> {
     let newest =
-        report.last_success.map(|seconds| format!("last succeeded at {}", moment::format(seconds * 1_000_000_000)));
+        report.last_success.map(|seconds| format!("last succeeded at {}", timestamp::format(seconds * 1_000_000_000)));
     let running = report
         .running
         .as_ref()
         .map(|run| format!("{} in progress, {} of {} shards done", run.id, run.counts.shards_done, run.counts.shards));
     let failed = report.last.as_ref().and_then(|last| Some(format!("{} failed: {}", last.id, last.error.as_ref()?)));
     let schedule = report.schedule.as_ref().map(|url| format!("scheduled to {url}"));
-    let said: Vec<String> = [newest, running, failed, schedule].into_iter().flatten().collect();
-    (!said.is_empty()).then(|| said.join("; "))
+    let message: Vec<String> = [newest, running, failed, schedule].into_iter().flatten().collect();
+    (!message.is_empty()).then(|| message.join("; "))
 }
 
-fn counted<N: ToString>(counts: impl Iterator<Item = (N, usize)>) -> String {
-    let said: Vec<String> = counts.map(|(name, count)| format!("{count} {}", name.to_string())).collect();
-    if said.is_empty() { "none".to_owned() } else { said.join(", ") }
+fn format_counts<N: ToString>(counts: impl Iterator<Item = (N, usize)>) -> String {
+    let message: Vec<String> = counts.map(|(name, count)| format!("{count} {}", name.to_string())).collect();
+    if message.is_empty() { "none".to_owned() } else { message.join(", ") }
 }

@@ -2,22 +2,22 @@
 
 use std::io::{self, Write};
 
-use super::width::{columns, filled, filled_before};
-use super::{Paint, is_obeyed, shown};
+use super::width::{display_width, pad_right, pad_left};
+use super::{TextStyle, is_terminal_control, shown};
 
 /// The column separator.
 const GAP: &str = "  ";
 
 /// Horizontal alignment of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Side {
+pub(crate) enum ColumnAlignment {
     Left,
     Right,
 }
 
 #[derive(Debug)]
 pub(crate) struct Table {
-    head: Vec<(String, Side)>,
+    header: Vec<(String, ColumnAlignment)>,
     rows: Vec<Row>,
 }
 
@@ -31,13 +31,13 @@ struct Row {
 }
 
 /// Escapes control characters, so that the text stays on one line and cannot move the cursor.
-fn flat(text: &str) -> String {
-    shown(text, is_obeyed)
+fn escape_controls(text: &str) -> String {
+    shown(text, is_terminal_control)
 }
 
 impl Table {
-    pub(crate) fn new(head: impl IntoIterator<Item = (String, Side)>) -> Self {
-        Self { head: head.into_iter().map(|(title, side)| (flat(&title), side)).collect(), rows: Vec::new() }
+    pub(crate) fn new(header: impl IntoIterator<Item = (String, ColumnAlignment)>) -> Self {
+        Self { header: header.into_iter().map(|(title, side)| (escape_controls(&title), side)).collect(), rows: Vec::new() }
     }
 
     pub(crate) fn push(&mut self, cells: impl IntoIterator<Item = String>) {
@@ -51,50 +51,50 @@ impl Table {
 
     /// Adds a row with a separate line above it.
     pub(crate) fn push_below(&mut self, above: &str, cells: impl IntoIterator<Item = String>) {
-        self.add(Some(flat(above)), cells, "");
+        self.add(Some(escape_controls(above)), cells, "");
     }
 
     fn add(&mut self, above: Option<String>, cells: impl IntoIterator<Item = String>, level: &str) {
-        let cells: Vec<String> = cells.into_iter().map(|cell| flat(&cell)).collect();
-        debug_assert_eq!(cells.len(), self.head.len(), "a row must have one cell per column");
+        let cells: Vec<String> = cells.into_iter().map(|cell| escape_controls(&cell)).collect();
+        debug_assert_eq!(cells.len(), self.header.len(), "a row must have one cell per column");
         self.rows.push(Row { above, cells, level: level.to_owned() });
     }
 
     fn widths(&self) -> Vec<usize> {
-        let width = |(at, (title, _)): (usize, &(String, Side))| {
-            let cells = self.rows.iter().map(|row| columns(&row.cells[at]));
-            cells.chain([columns(title)]).max().unwrap_or(0)
+        let width = |(at, (title, _)): (usize, &(String, ColumnAlignment))| {
+            let cells = self.rows.iter().map(|row| display_width(&row.cells[at]));
+            cells.chain([display_width(title)]).max().unwrap_or(0)
         };
-        self.head.iter().enumerate().map(width).collect()
+        self.header.iter().enumerate().map(width).collect()
     }
 
     /// Returns the display width of the table.
     pub(crate) fn width(&self) -> usize {
-        self.widths().iter().sum::<usize>() + GAP.len() * self.head.len().saturating_sub(1)
+        self.widths().iter().sum::<usize>() + GAP.len() * self.header.len().saturating_sub(1)
     }
 
     /// Writes the table, or nothing if it has no rows. A left-aligned last column is not padded.
-    pub(crate) fn write(&self, out: &mut impl Write, paint: Paint) -> io::Result<()> {
+    pub(crate) fn write(&self, out: &mut impl Write, paint: TextStyle) -> io::Result<()> {
         if self.rows.is_empty() {
             return Ok(());
         }
         let widths = self.widths();
-        let placed = |at: usize, text: &str| {
-            let (side, width, last) = (self.head[at].1, widths[at], at + 1 == widths.len());
+        let aligned = |at: usize, text: &str| {
+            let (side, width, last) = (self.header[at].1, widths[at], at + 1 == widths.len());
             match side {
-                Side::Left if last => text.to_owned(),
-                Side::Left => filled(text, width),
-                Side::Right => filled_before(text, width),
+                ColumnAlignment::Left if last => text.to_owned(),
+                ColumnAlignment::Left => pad_right(text, width),
+                ColumnAlignment::Right => pad_left(text, width),
             }
         };
-        let head: Vec<String> = self.head.iter().enumerate().map(|(at, (title, _))| placed(at, title)).collect();
-        writeln!(out, "{}", paint.bold(&head.join(GAP)))?;
+        let header: Vec<String> = self.header.iter().enumerate().map(|(at, (title, _))| aligned(at, title)).collect();
+        writeln!(out, "{}", paint.bold(&header.join(GAP)))?;
         for Row { above, cells, level } in &self.rows {
             if let Some(above) = above {
                 writeln!(out, "{above}")?;
             }
             for (at, cell) in cells.iter().enumerate() {
-                let cell = placed(at, cell);
+                let cell = aligned(at, cell);
                 let cell = if at + 1 == cells.len() { paint.level(level, &cell) } else { cell };
                 write!(out, "{}{cell}", if at > 0 { GAP } else { "" })?;
             }
@@ -111,29 +111,29 @@ mod tests {
     #[test]
     fn columns_are_aligned_and_control_characters_are_escaped() {
         let mut table =
-            Table::new([("time".into(), Side::Left), ("n".into(), Side::Right), ("line".into(), Side::Left)]);
+            Table::new([("time".into(), ColumnAlignment::Left), ("n".into(), ColumnAlignment::Right), ("line".into(), ColumnAlignment::Left)]);
         table.push(["1".into(), "20".into(), "a\nb\x1b[2J".into()]);
         table.push_level(["10:00".into(), "3".into(), "c".into()], "error");
         let mut out = Vec::new();
-        table.write(&mut out, Paint::plain()).unwrap();
+        table.write(&mut out, TextStyle::plain()).unwrap();
         assert_eq!(String::from_utf8(out).unwrap(), "time    n  line\n1      20  a\\nb\\u{1b}[2J\n10:00   3  c\n");
         assert_eq!(table.width(), 5 + 2 + 2 + 2 + 13);
     }
 
     #[test]
     fn wide_characters_do_not_break_the_alignment() {
-        let mut table = Table::new([("name".into(), Side::Left), ("n".into(), Side::Right)]);
+        let mut table = Table::new([("name".into(), ColumnAlignment::Left), ("n".into(), ColumnAlignment::Right)]);
         table.push(["日本語".into(), "1".into()]);
         table.push_below("above", ["e\u{301}".into(), "22".into()]);
         let mut out = Vec::new();
-        table.write(&mut out, Paint::plain()).unwrap();
+        table.write(&mut out, TextStyle::plain()).unwrap();
         assert_eq!(String::from_utf8(out).unwrap(), "name     n\n日本語   1\nabove\ne\u{301}       22\n");
     }
 
     #[test]
     fn an_empty_table_prints_nothing() {
         let mut out = Vec::new();
-        Table::new([("name".into(), Side::Left)]).write(&mut out, Paint::plain()).unwrap();
+        Table::new([("name".into(), ColumnAlignment::Left)]).write(&mut out, TextStyle::plain()).unwrap();
         assert!(out.is_empty());
     }
 }

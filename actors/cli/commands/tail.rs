@@ -7,14 +7,14 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use clap::Args as ClapArgs;
 use futures_util::StreamExt as _;
-use millpond_actors::moment;
+use millpond_actors::timestamp;
 use serde::Deserialize;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_tungstenite::tungstenite::{Error as SocketError, Message};
 
 use super::query::Stream;
-use super::search::refused;
-use super::{Paint, RecordsArgs, now, unanswered, url_query};
+use super::search::describe_error_response;
+use super::{TextStyle, RecordsArgs, now, no_response_error, url_query};
 
 /// Print new records that match a LogQL selector as they arrive
 #[derive(ClapArgs, Debug)]
@@ -28,7 +28,7 @@ pub(crate) struct Args {
     /// LogQL selector, optionally with line filters
     query: String,
     /// Also print the records from this long before now
-    #[arg(long, value_name = "DURATION", value_parser = moment::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = timestamp::parse_duration)]
     since: Option<Duration>,
     /// Print each WebSocket frame as a line of JSON
     #[arg(long, conflicts_with = "raw")]
@@ -50,31 +50,31 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let since = args.since.map_or(0, |since| i64::try_from(since.as_nanos()).unwrap_or(i64::MAX));
     let start = now().saturating_sub(since).to_string();
     let query = url_query(&[("query", &args.query), ("start", &start)]);
-    let (mut socket, mut silent) = (None, Vec::new());
-    let nodes = args.nodes.chosen();
+    let (mut socket, mut unreachable) = (None, Vec::new());
+    let nodes = args.nodes.nodes_with_tenant();
     let credentials = nodes.credentials()?;
     for node in nodes.urls() {
         let url = format!("{}/loki/api/v1/tail{query}", node.replacen("http", "ws", 1));
-        match credentials.socket(&url).await {
+        match credentials.open_websocket(&url).await {
             Ok((connected, _)) => {
                 socket = Some(connected);
                 break;
             }
             Err(SocketError::Http(answer)) => {
                 let text = answer.body().as_deref().map(String::from_utf8_lossy).unwrap_or_default();
-                let said = refused(&node, answer.status(), text.trim(), Some(&args.query));
+                let said = describe_error_response(&node, answer.status(), text.trim(), Some(&args.query));
                 if answer.status().is_client_error() {
                     bail!("{said}");
                 }
-                silent.push(said);
+                unreachable.push(said);
             }
-            Err(SocketError::Io(error)) => silent.push(format!("{node}: {error}")),
-            Err(error) => silent.push(format!("{node}: no HTTP response: {error}")),
+            Err(SocketError::Io(error)) => unreachable.push(format!("{node}: {error}")),
+            Err(error) => unreachable.push(format!("{node}: no HTTP response: {error}")),
         }
     }
-    let Some(mut socket) = socket else { return Err(unanswered(&silent)) };
+    let Some(mut socket) = socket else { return Err(no_response_error(&unreachable)) };
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let paint = Paint::stdout();
+    let paint = TextStyle::stdout();
     loop {
         let message = tokio::select! {
             message = socket.next() => message,
@@ -92,7 +92,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     }
 }
 
-fn show(text: &str, args: &Args, paint: Paint) -> Result<()> {
+fn show(text: &str, args: &Args, paint: TextStyle) -> Result<()> {
     let mut out = io::stdout().lock();
     if args.json {
         writeln!(out, "{}", text.trim())?;

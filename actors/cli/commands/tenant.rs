@@ -7,12 +7,12 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond::access::TenantLimits;
-use millpond_actors::moment;
+use millpond_actors::timestamp;
 use millpond_api::access::TenantRequest;
 use serde_json::json;
 
-use super::admin::{post, table, told};
-use super::{NodesArgs, ask, bytes_argument, human_bytes};
+use super::admin::{post, table, print_result};
+use super::{NodesArgs, fetch_json, bytes_argument, human_bytes};
 
 const PATH: &str = "/api/v1/tenants";
 
@@ -33,9 +33,9 @@ pub(crate) struct Args {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    Set(Set),
-    Clear(Clear),
-    List(List),
+    Set(SetLimitsArgs),
+    Clear(ClearLimitsArgs),
+    List(TenantListArgs),
 }
 
 /// Set a tenant's limits, replacing all of its current limits
@@ -43,7 +43,7 @@ enum Command {
 #[command(after_help = r#"Examples:
   millpond tenant set acme --rate 2MB --retention 30d
   millpond tenant set ci --rate 500kB --burst 50MB --queries 2 --tails 1"#)]
-struct Set {
+struct SetLimitsArgs {
     /// Tenant name
     tenant: String,
     /// Ingest limit in bytes of lines and metadata per second, across the cluster
@@ -62,7 +62,7 @@ struct Set {
     #[arg(long, value_name = "N")]
     tails: Option<u64>,
     /// Retention period; older records are hidden from queries and rejected on ingest
-    #[arg(long, value_name = "DURATION", value_parser = moment::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = timestamp::parse_duration)]
     retention: Option<Duration>,
     #[command(flatten)]
     nodes: NodesArgs,
@@ -74,7 +74,7 @@ struct Set {
 /// Remove all of a tenant's limits
 #[derive(ClapArgs, Debug)]
 #[command(after_help = "Example:\n  millpond tenant clear acme")]
-struct Clear {
+struct ClearLimitsArgs {
     /// Tenant name
     tenant: String,
     #[command(flatten)]
@@ -87,7 +87,7 @@ struct Clear {
 /// List the tenants that have limits
 #[derive(ClapArgs, Debug)]
 #[command(visible_alias = "ls", after_help = "Example:\n  millpond tenant list")]
-struct List {
+struct TenantListArgs {
     #[command(flatten)]
     nodes: NodesArgs,
     /// Print the node's JSON response
@@ -98,14 +98,14 @@ struct List {
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     match args.command {
         Command::Set(args) => set(args).await?,
-        Command::Clear(Clear { tenant, nodes, json }) => change(&nodes, tenant, None, json).await?,
+        Command::Clear(ClearLimitsArgs { tenant, nodes, json }) => change(&nodes, tenant, None, json).await?,
         Command::List(args) => list(&args).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn set(args: Set) -> Result<()> {
-    let Set { tenant, rate, burst, streams, queries, tails, retention, nodes, json } = args;
+async fn set(args: SetLimitsArgs) -> Result<()> {
+    let SetLimitsArgs { tenant, rate, burst, streams, queries, tails, retention, nodes, json } = args;
     let retention_seconds = retention.map(|kept| kept.as_secs());
     let limits = TenantLimits { rate_bytes: rate, burst_bytes: burst, streams, queries, tails, retention_seconds };
     ensure!(
@@ -118,20 +118,20 @@ async fn set(args: Set) -> Result<()> {
 async fn change(nodes: &NodesArgs, tenant: String, limits: Option<TenantLimits>, as_json: bool) -> Result<()> {
     let request = TenantRequest { tenant, limits };
     post(nodes, PATH, &serde_json::to_value(&request)?).await?;
-    let words = match limits {
+    let message = match limits {
         Some(_) => format!("set the limits of tenant {}", request.tenant),
         None => format!("removed the limits of tenant {}", request.tenant),
     };
-    told(as_json, &json!({ "tenant": request.tenant, "limits": limits }), &words)
+    print_result(as_json, &json!({ "tenant": request.tenant, "limits": limits }), &message)
 }
 
-async fn list(args: &List) -> Result<()> {
-    let tenants: BTreeMap<String, TenantLimits> = ask(&args.nodes, PATH).await?;
+async fn list(args: &TenantListArgs) -> Result<()> {
+    let tenants: BTreeMap<String, TenantLimits> = fetch_json(&args.nodes, PATH).await?;
     if args.json {
         return Ok(say!("{}", serde_json::to_string_pretty(&tenants)?)?);
     }
-    let head = ["TENANT", "RATE", "BURST", "STREAMS", "QUERIES", "TAILS", "RETENTION"];
-    let mut rows = vec![head.map(str::to_owned).to_vec()];
+    let header = ["TENANT", "RATE", "BURST", "STREAMS", "QUERIES", "TAILS", "RETENTION"];
+    let mut rows = vec![header.map(str::to_owned).to_vec()];
     let shown = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
     let number = |value: Option<u64>| shown(value.map(|value| value.to_string()));
     for (tenant, limits) in tenants {
@@ -143,7 +143,7 @@ async fn list(args: &List) -> Result<()> {
             number(limits.streams),
             number(limits.queries),
             number(limits.tails),
-            shown(limits.retention_seconds.map(|kept| millpond::config::Span(Duration::from_secs(kept)).to_string())),
+            shown(limits.retention_seconds.map(|kept| millpond::config::ConfigDuration(Duration::from_secs(kept)).to_string())),
         ]);
     }
     table(&rows).iter().try_for_each(|line| say!("{line}"))?;

@@ -7,15 +7,15 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond::access::Role;
-use millpond_actors::moment;
+use millpond_actors::timestamp;
 use millpond_actors::testbed::local::LocalCluster;
 use millpond_api::access::{TokenReport, TokenRequest};
 use millpond_client::http::Client;
 use serde_json::json;
 
-use super::admin::{post, table, told};
-use super::search::path_part;
-use super::{NodesArgs, ask};
+use super::admin::{post, table, print_result};
+use super::search::encode_path_segment;
+use super::{NodesArgs, fetch_json};
 
 /// Create, list and revoke access tokens
 #[derive(ClapArgs, Debug)]
@@ -41,9 +41,9 @@ pub(crate) struct Args {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    Create(Create),
-    List(List),
-    Revoke(Revoke),
+    Create(CreateTokenArgs),
+    List(TokenListArgs),
+    Revoke(RevokeTokenArgs),
 }
 
 /// Create a token and print it. It cannot be shown again
@@ -52,7 +52,7 @@ enum Command {
   millpond token create shipper --role write --tenant acme
   millpond token create grafana --role read --select '{team="a"}' --expires 90d
   millpond token create ci --role write,read > ci.token"#)]
-struct Create {
+struct CreateTokenArgs {
     /// Token name, used to revoke the token and in the audit log
     name: String,
     /// Roles to grant: write, read, operate, admin
@@ -65,7 +65,7 @@ struct Create {
     #[arg(long, value_name = "SELECTOR")]
     select: Option<String>,
     /// Expire the token after this long; by default it is valid until revoked
-    #[arg(long, value_name = "DURATION", value_parser = moment::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = timestamp::parse_duration)]
     expires: Option<Duration>,
     #[command(flatten)]
     nodes: NodesArgs,
@@ -77,7 +77,7 @@ struct Create {
 /// List the tokens, without their secrets
 #[derive(ClapArgs, Debug)]
 #[command(visible_alias = "ls", after_help = "Example:\n  millpond token list --json | jq -r '.[].name'")]
-struct List {
+struct TokenListArgs {
     #[command(flatten)]
     nodes: NodesArgs,
     /// Print the node's JSON response
@@ -88,7 +88,7 @@ struct List {
 /// Revoke a token and close its open requests within a second. A partitioned node stops accepting it within ten seconds
 #[derive(ClapArgs, Debug)]
 #[command(after_help = "Example:\n  millpond token revoke shipper")]
-struct Revoke {
+struct RevokeTokenArgs {
     /// Token name
     name: String,
     #[command(flatten)]
@@ -107,18 +107,18 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn create(args: Create) -> Result<()> {
-    let Create { name, roles, tenants, select, expires, nodes, json } = args;
+async fn create(args: CreateTokenArgs) -> Result<()> {
+    let CreateTokenArgs { name, roles, tenants, select, expires, nodes, json } = args;
     let (roles, tenants) = (BTreeSet::from_iter(roles), BTreeSet::from_iter(tenants));
-    let request = TokenRequest { name, roles, tenants, select, expires_in: expires.map(|life| life.as_secs()) };
+    let request = TokenRequest { name, roles, tenants, select, expires_in: expires.map(|lifetime| lifetime.as_secs()) };
     let answer = post(&nodes, "/api/v1/tokens", &serde_json::to_value(request)?).await?;
     let report: TokenReport = serde_json::from_slice(&answer).context("unexpected response")?;
     let token = report.token.clone().context("the response contains no token")?;
-    told(json, &serde_json::to_value(report)?, &token)
+    print_result(json, &serde_json::to_value(report)?, &token)
 }
 
-async fn list(args: &List) -> Result<()> {
-    let tokens: Vec<TokenReport> = ask(&args.nodes, "/api/v1/tokens").await?;
+async fn list(args: &TokenListArgs) -> Result<()> {
+    let tokens: Vec<TokenReport> = fetch_json(&args.nodes, "/api/v1/tokens").await?;
     if args.json {
         return Ok(say!("{}", serde_json::to_string_pretty(&tokens)?)?);
     }
@@ -135,9 +135,9 @@ async fn list(args: &List) -> Result<()> {
     Ok(())
 }
 
-async fn revoke(args: &Revoke) -> Result<()> {
-    post(&args.nodes, &format!("/api/v1/tokens/{}/revoke", path_part(&args.name)), &json!({})).await?;
-    told(args.json, &json!({ "name": args.name, "revoked": true }), &format!("revoked token {}", args.name))
+async fn revoke(args: &RevokeTokenArgs) -> Result<()> {
+    post(&args.nodes, &format!("/api/v1/tokens/{}/revoke", encode_path_segment(&args.name)), &json!({})).await?;
+    print_result(args.json, &json!({ "name": args.name, "revoked": true }), &format!("revoked token {}", args.name))
 }
 
 /// Creates a token through `admin` and returns a client of the local cluster that uses it.
@@ -151,5 +151,5 @@ pub(crate) async fn client(cluster: &LocalCluster, admin: &Client, deadline: Dur
     ensure!(answer.status.is_success(), "{url}: {}: {}", answer.status, answer.text());
     let report: TokenReport = serde_json::from_slice(&answer.body).context("unexpected response")?;
     let token = report.token.context("the response contains no token")?;
-    Ok(Client::with(deadline, cluster.credentials_of(&token)?))
+    Ok(Client::with_credentials(deadline, cluster.token_credentials(&token)?))
 }

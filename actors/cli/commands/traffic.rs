@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use millpond_actors::testbed::observe::RecordView;
-use millpond_client::http::{self, Acknowledged, Client, Pusher, StreamBody};
+use millpond_client::http::{self, PushAck, Client, Pusher, StreamBody};
 use millpond_client::input::Line;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -57,11 +57,11 @@ struct Ledger {
     requests: Vec<Request>,
     next: u64,
     /// Requests in flight, as a map from `base` to shard.
-    unanswered: BTreeMap<u64, u32>,
+    in_flight: BTreeMap<u64, u32>,
     /// Acknowledgements per shard, in time order.
     acknowledged: BTreeMap<u32, Vec<Acknowledgement>>,
     line_bytes: u64,
-    attempts_again: u64,
+    retries: u64,
 }
 
 /// The timing of an acknowledged request.
@@ -78,11 +78,11 @@ struct Acknowledgement {
 /// A write load generator. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Traffic {
-    shared: Arc<Shared>,
+    shared: Arc<TrafficState>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct TrafficState {
     lines: Vec<Line>,
     streams: Vec<Stream>,
     ledger: Mutex<Ledger>,
@@ -94,18 +94,18 @@ struct Shared {
 
 /// The intensity of the write load.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Pressure {
+pub(crate) struct LoadProfile {
     /// Concurrent requests per shard.
     pub(crate) writers_per_shard: usize,
     /// Uncompressed bytes per request.
     pub(crate) request_bytes: usize,
     /// How long a request is retried before the run fails.
-    pub(crate) patience: Duration,
+    pub(crate) retry_timeout: Duration,
     /// Total rate in uncompressed bytes per second, or `None` for unlimited.
     pub(crate) bytes_per_second: Option<u64>,
 }
 
-impl Pressure {
+impl LoadProfile {
     /// Returns the interval between one writer's requests, given the number of writers.
     fn pause(&self, writers: usize) -> Option<Duration> {
         let rate = self.bytes_per_second? as f64 / writers as f64;
@@ -115,38 +115,38 @@ impl Pressure {
 
 /// Totals of a run.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Totals {
+pub(crate) struct TrafficTotals {
     /// Records sent at least once.
     pub(crate) sent: u64,
     /// Records in acknowledged requests.
     pub(crate) acknowledged: u64,
     pub(crate) requests: u64,
     /// Number of retries.
-    pub(crate) again: u64,
+    pub(crate) retries: u64,
     /// Bytes of lines sent.
     pub(crate) line_bytes: u64,
 }
 
 /// The result of reading the records back.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct ReadBackResult {
     /// Acknowledged records that were found.
     pub(crate) found: u64,
     /// Acknowledged records that were not found.
     pub(crate) missing: u64,
     /// Records found more than once, acknowledged or not.
-    pub(crate) doubled: u64,
+    pub(crate) duplicated: u64,
     /// Records that differ from what was sent.
     pub(crate) altered: u64,
     /// Descriptions of the first altered records.
-    pub(crate) shown: Vec<String>,
+    pub(crate) altered_examples: Vec<String>,
 }
 
 impl Traffic {
     /// Splits the lines into streams and discovers each stream's shard by sending one record.
     ///
     /// Fails if there is no usable line or a response does not name exactly one shard.
-    pub(crate) async fn learn(lines: Vec<Line>, client: Client, nodes: Vec<String>) -> Result<Self> {
+    pub(crate) async fn discover(lines: Vec<Line>, client: Client, nodes: Vec<String>) -> Result<Self> {
         let lines: Vec<Line> = lines.into_iter().filter(|line| line.text.len() <= LINE_BYTES_MAX).collect();
         ensure!(!lines.is_empty(), "the input has no usable lines");
         let mut streams = split(&lines);
@@ -165,7 +165,7 @@ impl Traffic {
             stream.shard = shard;
             ledger.end(request.base, true);
         }
-        let shared = Shared {
+        let shared = TrafficState {
             lines,
             streams,
             ledger: Mutex::new(ledger),
@@ -183,13 +183,13 @@ impl Traffic {
     }
 
     /// Starts the writers; they run until [`Traffic::stop`].
-    pub(crate) fn start(&self, pressure: Pressure) -> JoinSet<Result<()>> {
+    pub(crate) fn start(&self, pressure: LoadProfile) -> JoinSet<Result<()>> {
         self.shared.stop.store(false, Ordering::Relaxed);
         let (mut writers, shards) = (JoinSet::new(), self.shards());
         let (count, began) = (shards.len() * pressure.writers_per_shard, Instant::now());
         let pause = pressure.pause(count);
-        let seats = shards.iter().flat_map(|shard| (0..pressure.writers_per_shard).map(|writer| (*shard, writer)));
-        for (at, (shard, writer)) in seats.enumerate() {
+        let assignments = shards.iter().flat_map(|shard| (0..pressure.writers_per_shard).map(|writer| (*shard, writer)));
+        for (at, (shard, writer)) in assignments.enumerate() {
             let traffic = self.clone();
             // Stagger the writers across the interval, so that they do not all send at once.
             let first = began + pause.unwrap_or_default().mul_f64(at as f64 / count as f64);
@@ -216,7 +216,7 @@ impl Traffic {
         &self,
         shard: u32,
         writer: usize,
-        pressure: Pressure,
+        pressure: LoadProfile,
         first: Instant,
         pause: Option<Duration>,
     ) -> Result<()> {
@@ -224,8 +224,8 @@ impl Traffic {
         let shared = &self.shared;
         let own: Vec<usize> = (0..shared.streams.len()).filter(|at| shared.streams[*at].shard == shard).collect();
         let at = shard as usize + writer;
-        let mut pusher = Pusher::new(shared.client.clone(), shared.nodes.clone(), at, pressure.patience);
-        for turn in writer.. {
+        let mut pusher = Pusher::new(shared.client.clone(), shared.nodes.clone(), at, pressure.retry_timeout);
+        for round in writer.. {
             if let Some(pause) = pause {
                 sleep_until(next).await;
                 next += pause;
@@ -236,7 +236,7 @@ impl Traffic {
                 break;
             }
             let due = pause.map_or(next, |pause| next - pause);
-            let stream = own[turn % own.len()];
+            let stream = own[round % own.len()];
             let count = self.lines_for(stream, pressure.request_bytes);
             let request = self.ledger().begin(&shared.streams[stream], stream, count);
             let body = body(&shared.lines, &shared.streams[stream], &request);
@@ -244,8 +244,8 @@ impl Traffic {
             let mut ledger = self.ledger();
             ledger.end(request.base, answer.is_ok());
             let acknowledged = answer.with_context(|| format!("writing to shard {shard}"))?;
-            ledger.attempts_again += u64::from(acknowledged.attempts - 1);
-            let Acknowledged { attempts, attempt_began, .. } = acknowledged;
+            ledger.retries += u64::from(acknowledged.attempts - 1);
+            let PushAck { attempts, attempt_began, .. } = acknowledged;
             let of_shard = ledger.acknowledged.entry(shard).or_default();
             of_shard.push(Acknowledgement { at: Instant::now(), due, attempt_began, attempts });
             let bytes: usize = (0..count).map(|row| shared.line(&request, row).text.len()).sum();
@@ -277,8 +277,8 @@ impl Traffic {
     }
 
     /// Returns the requests in flight to a shard.
-    pub(crate) fn unanswered(&self, shard: u32) -> BTreeSet<u64> {
-        self.ledger().unanswered.iter().filter(|(_, of)| **of == shard).map(|(base, _)| *base).collect()
+    pub(crate) fn in_flight(&self, shard: u32) -> BTreeSet<u64> {
+        self.ledger().in_flight.iter().filter(|(_, of)| **of == shard).map(|(base, _)| *base).collect()
     }
 
     /// Returns the longest gap between two acknowledgements on a shard, among the gaps that end within `span`.
@@ -311,27 +311,27 @@ impl Traffic {
         times.iter().filter(|of| of.attempt_began > from).map(|of| of.at).min()
     }
 
-    pub(crate) fn totals(&self) -> Totals {
+    pub(crate) fn totals(&self) -> TrafficTotals {
         let ledger = self.ledger();
         let acknowledged = ledger.requests.iter().filter(|request| request.acknowledged).map(|request| request.count);
-        Totals {
+        TrafficTotals {
             sent: ledger.next,
             acknowledged: acknowledged.sum(),
             requests: ledger.requests.len() as u64,
-            again: ledger.attempts_again,
+            retries: ledger.retries,
             line_bytes: ledger.line_bytes,
         }
     }
 
     /// Returns a verifier for the records sent so far.
-    pub(crate) fn count(&self) -> Counting {
+    pub(crate) fn verifier(&self) -> ReadBackVerifier {
         let ledger = self.ledger();
         let seen = vec![0; usize::try_from(ledger.next).expect("the record count fits in usize")];
-        Counting { requests: ledger.requests.clone(), seen, found: Found::default(), shared: Arc::clone(&self.shared) }
+        ReadBackVerifier { requests: ledger.requests.clone(), seen, found: ReadBackResult::default(), shared: Arc::clone(&self.shared) }
     }
 }
 
-impl Shared {
+impl TrafficState {
     fn line(&self, request: &Request, row: u64) -> &Line {
         let stream = &self.streams[request.stream];
         let row = usize::try_from(row).expect("a row index fits in usize");
@@ -345,13 +345,13 @@ impl Ledger {
         let cursor = stream.cursor.fetch_add(lines, Ordering::Relaxed);
         let request = Request { base: self.next, count, stream: at, cursor, timestamp: now(), acknowledged: false };
         self.next += count;
-        self.unanswered.insert(request.base, stream.shard);
+        self.in_flight.insert(request.base, stream.shard);
         self.requests.push(request);
         request
     }
 
     fn end(&mut self, base: u64, acknowledged: bool) {
-        self.unanswered.remove(&base);
+        self.in_flight.remove(&base);
         let at =
             self.requests.binary_search_by_key(&base, |request| request.base).expect("the request is in the ledger");
         self.requests[at].acknowledged = acknowledged;
@@ -402,19 +402,19 @@ fn tagged(into: &mut String, line: &Line, number: u64) {
 
 /// Counts records as they are read back and compares each with what was sent.
 #[derive(Debug)]
-pub(crate) struct Counting {
-    shared: Arc<Shared>,
+pub(crate) struct ReadBackVerifier {
+    shared: Arc<TrafficState>,
     requests: Vec<Request>,
     seen: Vec<u8>,
-    found: Found,
+    found: ReadBackResult,
 }
 
-impl Counting {
+impl ReadBackVerifier {
     /// Checks one record read from `shard`.
-    pub(crate) fn see(&mut self, shard: u32, record: &RecordView<'_>) {
+    pub(crate) fn check(&mut self, shard: u32, record: &RecordView<'_>) {
         let number = record.line.rfind(TAG).and_then(|at| record.line[at + TAG.len()..].parse::<u64>().ok());
         let Some(number) = number.filter(|number| *number < self.seen.len() as u64) else {
-            self.alter(format!(
+            self.record_altered(format!(
                 "shard {shard} offset {}: record was not sent by this run: {}",
                 record.offset, record.line
             ));
@@ -433,26 +433,26 @@ impl Counting {
             line.metadata.iter().all(|(name, value)| record.metadata.get(name.as_str()).is_some_and(|v| v == value));
         let timestamp = request.timestamp + i64::try_from(row).expect("a row index fits in i64");
         if *expected != *record.line || !labels || !metadata || timestamp != record.timestamp || stream.shard != shard {
-            self.alter(format!("shard {shard} offset {}: {record:?}, sent as {expected}", record.offset));
+            self.record_altered(format!("shard {shard} offset {}: {record:?}, sent as {expected}", record.offset));
         }
         let number = usize::try_from(number).expect("the number is an index into `seen`");
         self.seen[number] = self.seen[number].saturating_add(1);
     }
 
-    fn alter(&mut self, text: String) {
+    fn record_altered(&mut self, text: String) {
         self.found.altered += 1;
-        if self.found.shown.len() < ALTERED_SHOWN_MAX {
-            self.found.shown.push(text);
+        if self.found.altered_examples.len() < ALTERED_SHOWN_MAX {
+            self.found.altered_examples.push(text);
         }
     }
 
     /// Counts the found, missing and duplicated records.
-    pub(crate) fn finish(mut self) -> Found {
+    pub(crate) fn finish(mut self) -> ReadBackResult {
         for request in &self.requests {
             let from = usize::try_from(request.base).expect("the base is an index into `seen`");
             let count = usize::try_from(request.count).expect("the count is at most the length of `seen`");
             for seen in &self.seen[from..from + count] {
-                self.found.doubled += u64::from(*seen > 1);
+                self.found.duplicated += u64::from(*seen > 1);
                 if request.acknowledged {
                     self.found.found += u64::from(*seen > 0);
                     self.found.missing += u64::from(*seen == 0);
@@ -467,14 +467,14 @@ impl Counting {
 mod tests {
     use std::borrow::Cow;
 
-    use millpond_client::input::Generator;
+    use millpond_client::input::LineGenerator;
 
     use super::*;
 
     fn traffic() -> Traffic {
-        let lines = Generator::new(1).lines(500);
+        let lines = LineGenerator::new(1).lines(500);
         let streams = split(&lines);
-        let shared = Shared {
+        let shared = TrafficState {
             lines,
             streams,
             ledger: Mutex::default(),
@@ -486,8 +486,8 @@ mod tests {
         Traffic { shared: Arc::new(shared) }
     }
 
-    fn see(counting: &mut Counting, request: &Request, row: u64, altered: &str) {
-        let shared = Arc::clone(&counting.shared);
+    fn see(verifier: &mut ReadBackVerifier, request: &Request, row: u64, altered: &str) {
+        let shared = Arc::clone(&verifier.shared);
         let mut line = String::new();
         tagged(&mut line, shared.line(request, row), request.base + row);
         line.insert_str(0, altered);
@@ -495,7 +495,7 @@ mod tests {
         let labels = stream.labels.iter().map(|(n, v)| (Cow::from(n.as_str()), Cow::from(v.as_str()))).collect();
         let timestamp = request.timestamp + i64::try_from(row).unwrap();
         let record = RecordView { offset: 0, timestamp, labels, line: line.into(), metadata: BTreeMap::new() };
-        counting.see(0, &record);
+        verifier.check(0, &record);
     }
 
     #[test]
@@ -509,25 +509,25 @@ mod tests {
             ledger.end(second.base, false);
             (first, second)
         };
-        let mut counting = traffic.count();
+        let mut verifier = traffic.verifier();
         for row in 0..9 {
-            see(&mut counting, &first, row, "");
+            see(&mut verifier, &first, row, "");
         }
-        see(&mut counting, &first, 4, "");
-        see(&mut counting, &second, 3, "");
-        see(&mut counting, &second, 4, "altered ");
-        let found = counting.finish();
-        assert_eq!((found.found, found.missing, found.doubled, found.altered), (9, 1, 1, 1));
-        assert!(found.shown[0].contains("altered"));
+        see(&mut verifier, &first, 4, "");
+        see(&mut verifier, &second, 3, "");
+        see(&mut verifier, &second, 4, "altered ");
+        let found = verifier.finish();
+        assert_eq!((found.found, found.missing, found.duplicated, found.altered), (9, 1, 1, 1));
+        assert!(found.altered_examples[0].contains("altered"));
     }
 
     #[test]
     fn in_flight_requests_are_tracked_per_shard() {
         let traffic = traffic();
         let request = traffic.ledger().begin(&traffic.shared.streams[0], 0, 3);
-        assert_eq!(traffic.unanswered(0), BTreeSet::from([request.base]));
+        assert_eq!(traffic.in_flight(0), BTreeSet::from([request.base]));
         traffic.ledger().end(request.base, true);
-        assert!(traffic.unanswered(0).is_empty());
+        assert!(traffic.in_flight(0).is_empty());
         assert_eq!(traffic.totals().acknowledged, 3);
     }
 
@@ -553,10 +553,10 @@ mod tests {
 
     #[test]
     fn the_rate_is_divided_among_the_writers() {
-        let patience = Duration::from_secs(1);
-        let paced = Pressure { writers_per_shard: 1, request_bytes: 1_000, patience, bytes_per_second: Some(4_000) };
+        let retry_timeout = Duration::from_secs(1);
+        let paced = LoadProfile { writers_per_shard: 1, request_bytes: 1_000, retry_timeout, bytes_per_second: Some(4_000) };
         assert_eq!(paced.pause(16), Some(Duration::from_secs(4)));
-        assert_eq!(Pressure { bytes_per_second: None, ..paced }.pause(16), None);
+        assert_eq!(LoadProfile { bytes_per_second: None, ..paced }.pause(16), None);
     }
 
     #[test]

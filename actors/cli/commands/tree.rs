@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args as ClapArgs;
-use millpond_actors::tree::{Detail, draw};
+use millpond_actors::tree::{TreeDetail, render};
 use millpond_api::tree::{NodeTree, TreeReport};
 
 use super::screen::Screen;
-use super::{NodesArgs, ask, in_words};
+use super::{NodesArgs, fetch_json, format_error_chain};
 
 /// Refresh interval of `--watch`.
-const WATCH_EVERY: Duration = Duration::from_secs(1);
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Show the supervision tree: each actor's state, uptime and restarts
 #[derive(ClapArgs, Debug)]
@@ -48,20 +48,20 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let screen = Screen::stdout();
     if !args.watch {
-        let (text, whole) = shown(&args, &screen).await?;
+        let (text, complete) = render_tree(&args, &screen).await?;
         screen.show(text.as_bytes(), !args.no_pager)?;
-        return Ok(if whole { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+        return Ok(if complete { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
-    let mut ticks = tokio::time::interval(WATCH_EVERY);
+    let mut ticks = tokio::time::interval(WATCH_INTERVAL);
     loop {
         ticks.tick().await;
         // The terminal may have been resized.
         let screen = Screen::stdout();
         // Show errors and keep watching, because an unreachable node may come back.
-        let text = shown(&args, &screen).await.map_or_else(|error| format!("{}\n", in_words(&error)), |(text, _)| text);
+        let text = render_tree(&args, &screen).await.map_or_else(|error| format!("{}\n", format_error_chain(&error)), |(text, _)| text);
         // To avoid flicker, move the cursor home, overwrite each line and erase its rest, then erase the rest of the screen.
         let text = match screen.height() {
-            Some(height) => format!("\x1b[H{}\x1b[J", top(&text, height).replace('\n', "\x1b[K\n")),
+            Some(height) => format!("\x1b[H{}\x1b[J", truncate_to_height(&text, height).replace('\n', "\x1b[K\n")),
             None => text,
         };
         let mut out = io::stdout();
@@ -71,7 +71,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 }
 
 /// Truncates text to the terminal height and notes the number of omitted lines.
-fn top(text: &str, height: usize) -> String {
+fn truncate_to_height(text: &str, height: usize) -> String {
     let lines: Vec<&str> = text.lines().collect();
     if lines.len() < height {
         return text.to_owned();
@@ -81,28 +81,28 @@ fn top(text: &str, height: usize) -> String {
 }
 
 /// Returns the output, and whether every node returned its tree.
-async fn shown(args: &Args, screen: &Screen) -> Result<(String, bool)> {
+async fn render_tree(args: &Args, screen: &Screen) -> Result<(String, bool)> {
     let (paint, width) = (screen.paint, screen.width().unwrap_or(usize::MAX));
-    let detail = if args.full { Detail::Full } else { Detail::Folded };
-    let draw = |tree: &TreeReport| draw(tree, detail, paint.colour(), width);
+    let detail = if args.full { TreeDetail::Full } else { TreeDetail::Folded };
+    let render = |tree: &TreeReport| render(tree, detail, paint.colour(), width);
     if !args.all_nodes {
-        let tree: TreeReport = ask(&args.nodes, "/api/v1/tree").await?;
-        let text = if args.json { json(&tree)? } else { draw(&tree) };
+        let tree: TreeReport = fetch_json(&args.nodes, "/api/v1/tree").await?;
+        let text = if args.json { json(&tree)? } else { render(&tree) };
         return Ok((text, true));
     }
-    let trees: Vec<NodeTree> = ask(&args.nodes, "/api/v1/tree?all=true").await?;
-    let whole = trees.iter().all(|node| node.tree.is_some());
+    let trees: Vec<NodeTree> = fetch_json(&args.nodes, "/api/v1/tree?all=true").await?;
+    let complete = trees.iter().all(|node| node.tree.is_some());
     if args.json {
-        return Ok((json(&trees)?, whole));
+        return Ok((json(&trees)?, complete));
     }
-    let drawn = trees.iter().map(|node| match &node.tree {
-        Some(tree) => draw(tree),
+    let rendered = trees.iter().map(|node| match &node.tree {
+        Some(tree) => render(tree),
         None => {
             let reason = node.error.as_deref().unwrap_or("no reason given");
             format!("{}\n", paint.level("error", &format!("node {} at {}: {reason}", node.node, node.url)))
         }
     });
-    Ok((drawn.collect::<Vec<_>>().join("\n"), whole))
+    Ok((rendered.collect::<Vec<_>>().join("\n"), complete))
 }
 
 fn json(value: &impl serde::Serialize) -> Result<String> {
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn output_taller_than_the_terminal_is_truncated_with_a_note() {
-        assert_eq!(top("1\n2\n3\n", 4), "1\n2\n3\n");
-        assert_eq!(top("1\n2\n3\n4\n", 4), "1\n2\n(2 more lines)\n");
+        assert_eq!(truncate_to_height("1\n2\n3\n", 4), "1\n2\n3\n");
+        assert_eq!(truncate_to_height("1\n2\n3\n4\n", 4), "1\n2\n(2 more lines)\n");
     }
 }

@@ -7,7 +7,7 @@ use clap::{Args as ClapArgs, Subcommand};
 use serde_json::json;
 
 use super::NodesArgs;
-use super::admin::{cluster, post, told};
+use super::admin::{cluster, post, print_result};
 
 /// Finish a rolling upgrade once every node runs the new version
 #[derive(ClapArgs, Debug)]
@@ -28,7 +28,7 @@ pub(crate) struct Args {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    Finish(Finish),
+    Finish(FinishUpgradeArgs),
 }
 
 /// Enable the features of the new version. After this, nodes cannot be downgraded
@@ -37,7 +37,7 @@ enum Command {
   millpond upgrade finish
 
 Every node must be connected and run the new version."#)]
-struct Finish {
+struct FinishUpgradeArgs {
     #[command(flatten)]
     nodes: NodesArgs,
     /// Print the result as JSON
@@ -48,7 +48,7 @@ struct Finish {
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let Command::Finish(args) = args.command;
     post(&args.nodes, "/api/v1/upgrade/finish", &json!({})).await?;
-    let level = cluster(&args.nodes).await?.upgrade.newest;
-    told(args.json, &json!({ "level": level }), &format!("the upgrade is finished: the cluster version is {level}"))?;
+    let cluster_version = cluster(&args.nodes).await?.upgrade.newest;
+    print_result(args.json, &json!({ "level": cluster_version }), &format!("the upgrade is finished: the cluster version is {cluster_version}"))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -14,7 +14,7 @@ use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use millpond::access::{Identity, Operation, Role};
+use millpond::access::{Principal, Operation, Role};
 use percent_encoding::percent_decode_str;
 
 use crate::listeners::error::RequestError;
@@ -77,7 +77,7 @@ pub enum RouteClass {
 /// Serves the requests of a route.
 pub trait Handler: Send + Sync {
     /// Serves a request that has been authorized.
-    fn call(&self, request: Request, identity: Arc<Identity>) -> BoxFuture<'_, Response>;
+    fn call(&self, request: Request, principal: Arc<Principal>) -> BoxFuture<'_, Response>;
 
     /// Formats an authentication or authorization error in the route's protocol.
     fn reject(&self, _head: &Parts, error: RequestError) -> Response {
@@ -197,9 +197,9 @@ impl<'r> RouteMatch<'r> {
     }
 
     /// Runs the handler, or responds with 405 if the route does not accept the method. The caller must have authorized the request.
-    pub(crate) fn serve(self, request: Request, identity: Arc<Identity>) -> BoxFuture<'r, Response> {
+    pub(crate) fn serve(self, request: Request, principal: Arc<Principal>) -> BoxFuture<'r, Response> {
         if self.route.methods.contains(request.method()) {
-            return self.route.handler.call(request, identity);
+            return self.route.handler.call(request, principal);
         }
         drain(request.into_body());
         let allow = if self.route.class == RouteClass::Ingest {
@@ -211,8 +211,8 @@ impl<'r> RouteMatch<'r> {
     }
 
     /// Formats an authentication or authorization error in the route's protocol.
-    pub(super) fn reject(self, head: &Parts, error: RequestError) -> Response {
-        self.route.handler.reject(head, error)
+    pub(super) fn reject(self, parts: &Parts, error: RequestError) -> Response {
+        self.route.handler.reject(parts, error)
     }
 }
 
@@ -295,11 +295,11 @@ struct FnHandler {
 }
 
 impl Handler for FnHandler {
-    fn call(&self, mut request: Request, identity: Arc<Identity>) -> BoxFuture<'_, Response> {
+    fn call(&self, mut request: Request, principal: Arc<Principal>) -> BoxFuture<'_, Response> {
         match PathParams::parse(self.pattern, request.uri().path()) {
             Ok(params) => {
                 request.extensions_mut().insert(params);
-                request.extensions_mut().insert(identity);
+                request.extensions_mut().insert(principal);
                 (self.function)(request)
             }
             Err(error) => ready(error.into_response()).boxed(),
@@ -350,7 +350,7 @@ mod tests {
 
     async fn send(method: Method, path: &str) -> Response {
         let (routes, request) = (table(), Request::builder().method(method).uri(path).body(Body::empty()).unwrap());
-        routes.resolve(request.method(), path).unwrap().serve(request, Arc::new(Identity::anybody())).await
+        routes.resolve(request.method(), path).unwrap().serve(request, Arc::new(Principal::anonymous_admin())).await
     }
 
     #[tokio::test]

@@ -25,18 +25,18 @@ pub fn routes() -> Routes {
     let mut routes = Routes::builder(RouteClass::Admin, ()).get("/", RequiredAccess::Public, root);
     for (path, media, bytes) in ASSETS {
         routes =
-            routes.get(path, RequiredAccess::Public, move |(), request| ready(answer(request.headers(), media, bytes)));
+            routes.get(path, RequiredAccess::Public, move |(), request| ready(file_response(request.headers(), media, bytes)));
     }
     routes.build()
 }
 
 /// Serves the web page to browsers, and the version document to Elasticsearch clients.
 async fn root((): (), request: Request) -> Response {
-    let asked = request.headers();
+    let request_headers = request.headers();
     // Java's default `Accept` header includes `text/html`, but not XHTML.
-    let accepted = asked.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let accepted = request_headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let response = if accepted == "text/html" || accepted.contains("application/xhtml+xml") {
-        answer(asked, "text/html; charset=utf-8", include_bytes!("../../web/dist/index.html"))
+        file_response(request_headers, "text/html; charset=utf-8", include_bytes!("../../web/dist/index.html"))
     } else {
         elasticsearch::about()
     };
@@ -44,7 +44,7 @@ async fn root((): (), request: Request) -> Response {
 }
 
 /// Responds with a file. Browsers revalidate it on every load, so an upgrade takes effect on the next reload.
-fn answer(asked: &HeaderMap, media: &str, bytes: &'static [u8]) -> Response {
+fn file_response(request_headers: &HeaderMap, media: &str, bytes: &'static [u8]) -> Response {
     // A weak ETag, because the same file is sent both compressed and uncompressed.
     let tag = format!("W/\"{:016x}\"", xxh3_64(bytes));
     let headers = [
@@ -55,7 +55,7 @@ fn answer(asked: &HeaderMap, media: &str, bytes: &'static [u8]) -> Response {
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "same-origin"),
     ];
-    if asked.get(header::IF_NONE_MATCH).is_some_and(|known| known == &tag) {
+    if request_headers.get(header::IF_NONE_MATCH).is_some_and(|known| known == &tag) {
         return (StatusCode::NOT_MODIFIED, headers).into_response();
     }
     (headers, bytes).into_response()

@@ -24,17 +24,17 @@ use crate::listeners::http::auth::credentials::Credentials;
 /// The subprotocol that the node selects if the client offers it.
 const PROTOCOL: &str = "millpond";
 /// The headers that a client may encode as subprotocols.
-const PACKED: [&str; 3] = ["authorization", "x-scope-orgid", "x-loki-response-encoding-flags"];
+const SUBPROTOCOL_HEADERS: [&str; 3] = ["authorization", "x-scope-orgid", "x-loki-response-encoding-flags"];
 
 /// Decodes headers that are sent as subprotocols of the form `NAME.BASE64URL`.
 ///
 /// A browser cannot set headers on a WebSocket, and a token in the URL would appear in proxy logs. An existing header is not replaced,
 /// because a proxy may have set it.
-pub(super) fn unpack_headers(headers: &mut HeaderMap) {
+pub(super) fn decode_subprotocol_headers(headers: &mut HeaderMap) {
     let Some(offered) = headers.get(header::SEC_WEBSOCKET_PROTOCOL).cloned() else { return };
     for (name, value) in offered.to_str().unwrap_or_default().split(',').filter_map(|one| one.trim().split_once('.')) {
         let value = URL_SAFE_NO_PAD.decode(value).ok().and_then(|value| HeaderValue::from_bytes(&value).ok());
-        if let (Some(name), Some(value)) = (PACKED.into_iter().find(|packed| *packed == name), value) {
+        if let (Some(name), Some(value)) = (SUBPROTOCOL_HEADERS.into_iter().find(|packed| *packed == name), value) {
             headers.entry(name).or_insert(value);
         }
     }
@@ -43,19 +43,19 @@ pub(super) fn unpack_headers(headers: &mut HeaderMap) {
 /// A WebSocket upgrade request that has not been accepted yet.
 pub(super) struct PendingWebSocket {
     upgrade: WebSocketUpgrade,
-    pass: Credentials,
+    credentials: Credentials,
 }
 
 impl PendingWebSocket {
     /// Fails if the request is not a WebSocket upgrade. `what` names the route in the error.
-    pub(super) async fn of(request: &mut Request, what: &str) -> Result<Self, RequestError> {
-        let pass = request.extensions_mut().remove::<Credentials>().ok_or(AccessError::Nobody)?;
+    pub(super) async fn from_request(request: &mut Request, what: &str) -> Result<Self, RequestError> {
+        let credentials = request.extensions_mut().remove::<Credentials>().ok_or(AccessError::MissingCredentials)?;
         let upgrade = request.extract_parts::<WebSocketUpgrade>().await;
         let upgrade = upgrade
             .map_err(|error| RequestError::new(error.status(), format!("{what} requires a WebSocket: {error}")))?;
         let most = limits::SOCKET_MESSAGE_BYTES_MAX;
         let upgrade = upgrade.protocols([PROTOCOL]).read_buffer_size(most).max_frame_size(most).max_message_size(most);
-        Ok(Self { upgrade, pass })
+        Ok(Self { upgrade, credentials })
     }
 
     /// Accepts the upgrade and sends `frames`. An error closes the socket with that reason. `held` is dropped when the socket closes.
@@ -64,33 +64,33 @@ impl PendingWebSocket {
         frames: BoxStream<'static, Result<Message, String>>,
         held: impl Send + 'static,
     ) -> Response {
-        let Self { upgrade, pass } = self;
+        let Self { upgrade, credentials } = self;
         upgrade.on_upgrade(move |socket| async move {
-            let ends = stream::once(async { Err(pass.ends().await.to_string()) });
-            follow(socket, pin!(stream::select(frames, ends))).await;
+            let ends = stream::once(async { Err(credentials.wait_for_failure().await.to_string()) });
+            send_frames(socket, pin!(stream::select(frames, ends))).await;
             drop(held);
         })
     }
 }
 
 /// Sends frames and pings until either side closes the socket.
-async fn follow<S: Socket>(mut socket: S, mut frames: impl Stream<Item = Result<Message, String>> + Unpin) {
+async fn send_frames<S: Socket>(mut socket: S, mut frames: impl Stream<Item = Result<Message, String>> + Unpin) {
     let mut pings = interval_at(Instant::now() + limits::TAIL_PING, limits::TAIL_PING);
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut is_there = true;
+    let mut is_alive = true;
     loop {
         let message = tokio::select! {
             biased;
             came = socket.next() => match came {
                 // Any message proves that the client is alive.
                 Some(Ok(_)) => {
-                    is_there = true;
+                    is_alive = true;
                     continue;
                 }
                 Some(Err(_)) | None => return,
             },
             _ = pings.tick() => {
-                if !std::mem::take(&mut is_there) {
+                if !std::mem::take(&mut is_alive) {
                     return close(socket, close_code::POLICY, "the client did not respond to a ping").await;
                 }
                 Message::Ping(bytes::Bytes::new())
@@ -135,13 +135,13 @@ mod tests {
 
     /// A mock client that replies to pings if `answers` is true.
     #[derive(Debug, Default)]
-    struct Reader {
+    struct MockClient {
         answers: bool,
         unanswered: usize,
-        heard: Vec<Message>,
+        received: Vec<Message>,
     }
 
-    impl Stream for Reader {
+    impl Stream for MockClient {
         type Item = Result<Message, axum::Error>;
 
         fn poll_next(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -153,7 +153,7 @@ mod tests {
         }
     }
 
-    impl Sink<Message> for Reader {
+    impl Sink<Message> for MockClient {
         type Error = axum::Error;
 
         fn poll_ready(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), axum::Error>> {
@@ -162,7 +162,7 @@ mod tests {
 
         fn start_send(mut self: Pin<&mut Self>, message: Message) -> Result<(), axum::Error> {
             self.unanswered += usize::from(matches!(message, Message::Ping(_)));
-            self.heard.push(message);
+            self.received.push(message);
             Ok(())
         }
 
@@ -181,7 +181,7 @@ mod tests {
             "millpond, authorization.QmVhcmVyIHg, x-scope-orgid.Yg, origin.Yg, x-loki-response-encoding-flags.!";
         let mut headers = HeaderMap::from_iter([(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(offered))]);
         headers.insert("x-scope-orgid", HeaderValue::from_static("a"));
-        unpack_headers(&mut headers);
+        decode_subprotocol_headers(&mut headers);
         assert_eq!(headers["authorization"], "Bearer x");
         assert_eq!(headers["x-scope-orgid"], "a");
         assert_eq!(headers.len(), 3);
@@ -189,12 +189,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_client_is_disconnected_only_if_it_ignores_pings() {
-        let (mut gone, mut there) = (Reader::default(), Reader { answers: true, ..Reader::default() });
-        timeout(3 * limits::TAIL_PING, follow(&mut gone, stream::pending())).await.expect("the socket closes");
-        assert!(matches!(gone.heard[..], [Message::Ping(_), Message::Close(Some(_))]), "{:?}", gone.heard);
-        timeout(100 * limits::TAIL_PING, follow(&mut there, stream::pending()))
+        let (mut gone, mut there) = (MockClient::default(), MockClient { answers: true, ..MockClient::default() });
+        timeout(3 * limits::TAIL_PING, send_frames(&mut gone, stream::pending())).await.expect("the socket closes");
+        assert!(matches!(gone.received[..], [Message::Ping(_), Message::Close(Some(_))]), "{:?}", gone.received);
+        timeout(100 * limits::TAIL_PING, send_frames(&mut there, stream::pending()))
             .await
             .expect_err("the socket stays open");
-        assert!(there.heard.len() >= 99, "{}", there.heard.len());
+        assert!(there.received.len() >= 99, "{}", there.received.len());
     }
 }

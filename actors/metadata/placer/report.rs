@@ -1,7 +1,7 @@
 //! A node's report to the move planner: disk space, stored bytes, failed replicas and the groups that it leads.
 //!
 //! The request is `Method::Report` with an empty body, and the response is MessagePack. `plan.rs` interprets the reports. A second
-//! MessagePack value, the [`StateAge`], may follow the report. Older builds ignore it.
+//! MessagePack value, the [`StateFreshness`], may follow the report. Older builds ignore it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,8 +13,8 @@ use millpond::id::{Index, NodeId, ReplicaId, ShardId};
 use millpond_api::tree::ActorState;
 use serde::{Deserialize, Serialize};
 
-use crate::board::{Follower, Phase, Standing};
-use crate::site::Site;
+use crate::state::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
+use crate::context::NodeContext;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {
@@ -25,15 +25,15 @@ pub struct NodeReport {
     /// The replicas that have exhausted their restart budget.
     pub given_up: BTreeMap<ShardId, ReplicaId>,
     /// The groups that this node leads.
-    pub led: Vec<Led>,
+    pub led: Vec<LeaderReport>,
     /// The freshness of the node's cluster state, if it has ever been confirmed.
     #[serde(skip)]
-    pub state: Option<StateAge>,
+    pub state: Option<StateFreshness>,
 }
 
 /// The freshness of a node's cluster state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StateAge {
+pub struct StateFreshness {
     /// The last entry of the metadata group that the node has applied.
     pub applied: Index,
     /// The state includes every command that was committed this long ago.
@@ -42,7 +42,7 @@ pub struct StateAge {
 
 /// The state of a Raft group as reported by its leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Led {
+pub struct LeaderReport {
     pub shard: ShardId,
     pub leader: ReplicaId,
     /// The total size of one replica's sealed segments.
@@ -51,12 +51,12 @@ pub struct Led {
     pub members: Members,
     /// The commit index.
     pub committed: Index,
-    pub peers: Vec<Peer>,
+    pub peers: Vec<FollowerReport>,
 }
 
 /// The state of a follower as reported by its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Peer {
+pub struct FollowerReport {
     pub replica: ReplicaId,
     pub node: NodeId,
     /// Whether the follower has responded recently.
@@ -70,33 +70,33 @@ pub struct Peer {
 
 impl NodeReport {
     /// Builds the current report of this node.
-    pub fn of(site: &Site) -> Self {
-        let standings: Vec<Standing> =
-            site.board.shards().statuses().into_iter().chain(site.board.shards().status(ShardId::METADATA)).collect();
-        let given_up = |standing: &Standing| {
-            let down = site.board.shards().replica(standing.shard)?.record().state() == ActorState::Down;
-            Some((standing.shard, standing.replica.filter(|_| down && standing.phase == Phase::Down)?))
+    pub fn of(context: &NodeContext) -> Self {
+        let statuses: Vec<ReplicaReport> =
+            context.state.shards().statuses().into_iter().chain(context.state.shards().status(ShardId::METADATA)).collect();
+        let given_up = |status: &ReplicaReport| {
+            let down = context.state.shards().replica(status.shard)?.record().state() == ActorState::Down;
+            Some((status.shard, status.replica.filter(|_| down && status.phase == LocalReplicaPhase::Down)?))
         };
-        let state = site
-            .board
+        let state = context
+            .state
             .freshness()
             .last_confirmation()
-            .map(|last| StateAge { applied: site.board.cluster().borrow().applied(), age: last.as_of.elapsed() });
+            .map(|last| StateFreshness { applied: context.state.cluster().borrow().applied(), age: last.as_of.elapsed() });
         Self {
             state,
-            has_room: site.board.disk().check_space().is_ok(),
-            bytes: standings.iter().map(|standing| standing.segment_bytes).sum(),
-            given_up: standings.iter().filter_map(given_up).collect(),
-            led: standings.iter().filter_map(Led::of).collect(),
+            has_room: context.state.disk().check_space().is_ok(),
+            bytes: statuses.iter().map(|status| status.segment_bytes).sum(),
+            given_up: statuses.iter().filter_map(given_up).collect(),
+            led: statuses.iter().filter_map(LeaderReport::of).collect(),
         }
     }
 
     /// Returns the freshness of the node's cluster state, or `None` unless it leads the metadata group.
-    pub fn leader_state(&self) -> Option<StateAge> {
+    pub fn leader_state(&self) -> Option<StateFreshness> {
         let led = self.led.iter().find(|led| led.shard == ShardId::METADATA)?;
         // Older builds do not report freshness. Their claim to lead is good enough, because a leader that loses its majority steps down
         // within two election timeouts.
-        Some(self.state.unwrap_or(StateAge { applied: led.committed, age: Duration::ZERO }))
+        Some(self.state.unwrap_or(StateFreshness { applied: led.committed, age: Duration::ZERO }))
     }
 
     pub fn encode(&self) -> Bytes {
@@ -112,11 +112,11 @@ impl NodeReport {
     }
 }
 
-impl Led {
+impl LeaderReport {
     /// Returns `None` unless the local replica is the leader.
-    fn of(standing: &Standing) -> Option<Self> {
-        let leader = standing.replica.filter(|_| standing.role == Role::Leader)?;
-        let peer = |follower: &Follower| Peer {
+    fn of(status: &ReplicaReport) -> Option<Self> {
+        let leader = status.replica.filter(|_| status.role == Role::Leader)?;
+        let peer = |follower: &FollowerProgress| FollowerReport {
             replica: follower.replica,
             node: follower.node,
             active: follower.active,
@@ -125,12 +125,12 @@ impl Led {
             caught_up: follower.caught_up,
         };
         Some(Self {
-            shard: standing.shard,
+            shard: status.shard,
             leader,
-            bytes: standing.segment_bytes,
-            members: standing.members.clone(),
-            committed: standing.committed,
-            peers: standing.followers.iter().map(peer).collect(),
+            bytes: status.segment_bytes,
+            members: status.members.clone(),
+            committed: status.committed,
+            peers: status.followers.iter().map(peer).collect(),
         })
     }
 
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn a_report_round_trips_and_invalid_bytes_are_rejected() {
-        let peer = Peer {
+        let peer = FollowerReport {
             replica: ReplicaId(7),
             node: NodeId(2),
             active: true,
@@ -159,16 +159,16 @@ mod tests {
             needs_snapshot: false,
             caught_up: true,
         };
-        let led = Led {
+        let led = LeaderReport {
             shard: ShardId(3),
             leader: ReplicaId(5),
             bytes: 99,
-            members: Members::of([ReplicaId(5), ReplicaId(6)], [ReplicaId(7)]),
+            members: Members::new([ReplicaId(5), ReplicaId(6)], [ReplicaId(7)]),
             committed: Index(41),
-            peers: vec![peer, Peer { replica: ReplicaId(6), active: false, caught_up: false, ..peer }],
+            peers: vec![peer, FollowerReport { replica: ReplicaId(6), active: false, caught_up: false, ..peer }],
         };
         let given_up = BTreeMap::from([(ShardId(1), ReplicaId(9))]);
-        let state = Some(StateAge { applied: Index(9), age: Duration::from_millis(1_200) });
+        let state = Some(StateFreshness { applied: Index(9), age: Duration::from_millis(1_200) });
         let report = NodeReport { has_room: true, bytes: 12, given_up, led: vec![led.clone()], state };
         assert_eq!(NodeReport::decode(&report.encode()).as_ref(), Some(&report));
         // Older builds write only the first value, and decode with `from_slice`.

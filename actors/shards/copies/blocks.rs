@@ -6,39 +6,39 @@
 use bytes::Bytes;
 use millpond::id::{NodeId, Offset, ShardId};
 use millpond::limits;
-use millpond::transfer::wire::{Block, BlockRequest, Refusal};
+use millpond::transfer::wire::{BlockResponse, BlockRequest, TransferRefusal};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::source;
-use crate::links::{Answer, CallError, Fault, Method};
+use crate::links::{RpcResponder, CallError, Fault, Method};
 use crate::messages::ReplicaMessage;
-use crate::site::Site;
-use crate::supervision::Own;
+use crate::context::NodeContext;
+use crate::supervision::SelfRef;
 
 /// The unverified blocks of a segment.
 #[derive(Debug)]
-pub struct Fetched {
+pub struct FetchedBlocks {
     /// In the order of the leader's file.
     pub blocks: Vec<Bytes>,
     /// The blocks' share of `limits::FETCHED_BYTES_MAX`.
-    pub room: OwnedSemaphorePermit,
+    pub memory_permit: OwnedSemaphorePermit,
 }
 
 /// Responds with one block of a segment that the local replica wrote.
-pub fn serve(site: &Site, body: &[u8], answer: Answer) {
+pub fn serve(context: &NodeContext, body: &[u8], answer: RpcResponder) {
     // Dropping `answer` reports the call as unanswered.
     let Ok(BlockRequest { shard, offsets, block }) = BlockRequest::decode(body) else { return };
-    let Some(replica) = site.board.shards().replica(shard) else { return };
-    let (site, (reply, found)) = (site.clone(), oneshot::channel());
+    let Some(replica) = context.state.shards().replica(shard) else { return };
+    let (context, (reply, found)) = (context.clone(), oneshot::channel());
     drop(replica.cast(ReplicaMessage::Segment { offsets, reply: reply.into() }));
     tokio::spawn(async move {
-        match found.await.unwrap_or(Err(Refusal::Gone)) {
+        match found.await.unwrap_or(Err(TransferRefusal::Gone)) {
             Err(refusal) => answer.send(Err(Fault::application(refusal.encode()))),
-            Ok(segment) => source::run(&site, answer, move || {
-                segment.blocks().get(block).ok_or(Refusal::Gone)?;
-                let bytes = segment.read(block).map_err(|error| Refusal::Failed(error.to_string()))?;
-                Ok(Block { blocks: segment.blocks().len(), file_bytes: segment.meta().bytes, bytes }.encode())
+            Ok(segment) => source::run(&context, answer, move || {
+                segment.blocks().get(block).ok_or(TransferRefusal::Gone)?;
+                let bytes = segment.read(block).map_err(|error| TransferRefusal::Failed(error.to_string()))?;
+                Ok(BlockResponse { blocks: segment.blocks().len(), file_bytes: segment.meta().bytes, bytes }.encode())
             }),
         }
     });
@@ -46,38 +46,38 @@ pub fn serve(site: &Site, body: &[u8], answer: Answer) {
 
 /// Fetches a segment for one incarnation of a replica. Returns `None` if the leader is slow, unreachable or refuses.
 pub async fn fetch(
-    site: &Site,
+    context: &NodeContext,
     leader: NodeId,
     shard: ShardId,
     offsets: (Offset, Offset),
-    waiting: &Own<ReplicaMessage>,
-) -> Option<Fetched> {
-    let ask = |block| ask(site, leader, BlockRequest { shard, offsets, block }, waiting);
+    waiting: &SelfRef<ReplicaMessage>,
+) -> Option<FetchedBlocks> {
+    let request_block = |block| request_block(context, leader, BlockRequest { shard, offsets, block }, waiting);
     let all = async {
-        let first = ask(0).await?;
+        let first = request_block(0).await?;
         let bytes =
             u32::try_from(first.file_bytes).ok().filter(|bytes| *bytes as usize <= limits::FETCHED_BYTES_MAX)?;
-        let room = site.transfers.fetched().acquire_many_owned(bytes).await.ok()?;
-        let (mut left, mut blocks) = (room.num_permits().checked_sub(first.bytes.len())?, vec![first.bytes]);
+        let memory_permit = context.transfers.fetched().acquire_many_owned(bytes).await.ok()?;
+        let (mut left, mut blocks) = (memory_permit.num_permits().checked_sub(first.bytes.len())?, vec![first.bytes]);
         while blocks.len() < first.blocks {
-            let next = ask(blocks.len()).await?.bytes;
+            let next = request_block(blocks.len()).await?.bytes;
             left = left.checked_sub(next.len())?;
             blocks.push(next);
         }
-        Some(Fetched { blocks, room })
+        Some(FetchedBlocks { blocks, memory_permit })
     };
     timeout(limits::FETCHED_WITHIN, all).await.ok()?
 }
 
 /// Requests one block, and polls while the leader is still writing the segment.
-async fn ask(site: &Site, leader: NodeId, request: BlockRequest, waiting: &Own<ReplicaMessage>) -> Option<Block> {
+async fn request_block(context: &NodeContext, leader: NodeId, request: BlockRequest, waiting: &SelfRef<ReplicaMessage>) -> Option<BlockResponse> {
     while waiting.is_current() {
-        let why = match site.links.call(leader, Method::Block, request.encode(), limits::FETCHED_WITHIN).await {
-            Ok(answer) => match Block::decode(&answer) {
+        let why = match context.links.call(leader, Method::Block, request.encode(), limits::FETCHED_WITHIN).await {
+            Ok(answer) => match BlockResponse::decode(&answer) {
                 Ok(block) => return Some(block),
                 Err(error) => error.to_string(),
             },
-            Err(CallError::Fault { fault, .. }) if Refusal::decode(&fault.detail) == Refusal::Busy => {
+            Err(CallError::Fault { fault, .. }) if TransferRefusal::decode(&fault.detail) == TransferRefusal::Busy => {
                 sleep(limits::FETCHED_POLL).await;
                 continue;
             }

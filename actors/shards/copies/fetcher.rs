@@ -11,18 +11,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use millpond::id::{Index, NodeId, ShardId};
 use millpond::limits;
-use millpond::storage::copy::{self, Arrived};
-use millpond::transfer::wire::{ChunkRequest, Manifest, ManifestRequest, Refusal};
-use millpond::transfer::{Effect, Event, Failure, Fetch};
-use millpond_api::moves::CopyKind;
+use millpond::storage::snapshot_transfer::{self, InstalledSnapshot};
+use millpond::transfer::wire::{ChunkRequest, SnapshotManifest, ManifestRequest, TransferRefusal};
+use millpond::transfer::{Effect, Event, FetchFailure, SnapshotTransfer};
+use millpond_api::moves::TransferKind;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::links::{CallError, FaultCode, Method};
 use crate::shards::metrics::TransferMetrics;
-use crate::site::Site;
-use crate::site::copies::CopyProgress;
-use crate::site::folder::Folder;
-use crate::supervision::{Actor, ActorError, Address, ChildSpec, Own};
+use crate::context::NodeContext;
+use crate::context::progress::TransferProgress;
+use crate::context::group_dir::GroupDir;
+use crate::supervision::{Actor, ActorError, Address, ChildSpec, SelfRef};
 
 #[derive(Debug)]
 pub enum FetcherMessage {
@@ -36,9 +36,9 @@ pub enum FetcherMessage {
         reply: FetchReply,
     },
     /// One of the node's transfer slots was acquired.
-    Place(OwnedSemaphorePermit),
+    SlotAcquired(OwnedSemaphorePermit),
     /// An I/O operation of a transfer ended.
-    Told {
+    IoEnded {
         /// The transfer's sequence number.
         number: u64,
         event: Event,
@@ -52,23 +52,23 @@ pub enum FetcherMessage {
 }
 
 /// The reply handle for a transfer. If it is dropped unused, it reports an error.
-pub struct FetchReply(Option<Tell>);
+pub struct FetchReply(Option<FetchCallback>);
 
-type Tell = Box<dyn FnOnce(Result<Arrived, String>) + Send>;
+type FetchCallback = Box<dyn FnOnce(Result<InstalledSnapshot, String>) + Send>;
 
 impl FetchReply {
     /// Replies through a callback, which is called once and must not block.
-    pub fn new(tell: impl FnOnce(Result<Arrived, String>) + Send + 'static) -> Self {
-        Self(Some(Box::new(tell)))
+    pub fn new(notify: impl FnOnce(Result<InstalledSnapshot, String>) + Send + 'static) -> Self {
+        Self(Some(Box::new(notify)))
     }
 
-    fn send(mut self, outcome: Result<Arrived, String>) {
-        self.tell(outcome);
+    fn send(mut self, outcome: Result<InstalledSnapshot, String>) {
+        self.send_once(outcome);
     }
 
-    fn tell(&mut self, outcome: Result<Arrived, String>) {
-        if let Some(tell) = self.0.take() {
-            tell(outcome);
+    fn send_once(&mut self, outcome: Result<InstalledSnapshot, String>) {
+        if let Some(notify) = self.0.take() {
+            notify(outcome);
         }
     }
 }
@@ -81,7 +81,7 @@ impl fmt::Debug for FetchReply {
 
 impl Drop for FetchReply {
     fn drop(&mut self) {
-        self.tell(Err("the transfer was interrupted or replaced by another request".to_owned()));
+        self.send_once(Err("the transfer was interrupted or replaced by another request".to_owned()));
     }
 }
 
@@ -92,47 +92,47 @@ pub struct Fetcher;
 pub struct FetcherArguments {
     pub shard: ShardId,
     /// The lock on the group's directory, held while files get their final names.
-    pub folder: Folder,
+    pub dir: GroupDir,
     /// The lock on the partial downloads. Only this group's fetcher uses it, across all its incarnations.
-    pub parts: Folder,
-    pub site: Site,
+    pub parts: GroupDir,
+    pub context: NodeContext,
 }
 
 #[derive(Debug)]
 pub struct FetcherState {
-    myself: Own<FetcherMessage>,
+    myself: SelfRef<FetcherMessage>,
     arguments: FetcherArguments,
     /// The sequence number of this incarnation's latest transfer.
     number: u64,
-    running: Option<Running>,
-    waiting: Option<Request>,
+    running: Option<RunningFetch>,
+    waiting: Option<FetchRequest>,
 }
 
 #[derive(Debug)]
-struct Request {
+struct FetchRequest {
     at_least: Index,
     sources: Vec<NodeId>,
     reply: FetchReply,
 }
 
 #[derive(Debug)]
-struct Running {
-    request: Request,
-    fetch: Fetch,
-    shown: CopyProgress,
+struct RunningFetch {
+    request: FetchRequest,
+    fetch: SnapshotTransfer,
+    progress_report: TransferProgress,
     /// The transfer slot. The transfer does not start until it has one.
-    place: Option<OwnedSemaphorePermit>,
+    slot: Option<OwnedSemaphorePermit>,
 }
 
 /// Returns the child spec of a group's fetcher.
-pub fn fetcher_spec(site: &Site, shard: ShardId, folder: &Folder) -> ChildSpec {
-    let arguments = FetcherArguments { shard, folder: folder.clone(), parts: Folder::default(), site: site.clone() };
-    ChildSpec::new(&fetcher_seat(site, shard), site.env.knobs.isolated, move || (Fetcher, arguments.clone()))
+pub fn fetcher_spec(context: &NodeContext, shard: ShardId, dir: &GroupDir) -> ChildSpec {
+    let arguments = FetcherArguments { shard, dir: dir.clone(), parts: GroupDir::default(), context: context.clone() };
+    ChildSpec::new(&fetcher_address(context, shard), context.env.knobs.isolated, move || (Fetcher, arguments.clone()))
 }
 
 /// Returns the address of a group's fetcher.
-pub fn fetcher_seat(site: &Site, shard: ShardId) -> Address<FetcherMessage> {
-    site.tree.seat(&format!("{shard}/fetcher"), Some(&shard.to_string()))
+pub fn fetcher_address(context: &NodeContext, shard: ShardId) -> Address<FetcherMessage> {
+    context.tree.register(&format!("{shard}/fetcher"), Some(&shard.to_string()))
 }
 
 impl Actor for Fetcher {
@@ -142,7 +142,7 @@ impl Actor for Fetcher {
 
     async fn pre_start(
         &self,
-        myself: &Own<FetcherMessage>,
+        myself: &SelfRef<FetcherMessage>,
         arguments: FetcherArguments,
     ) -> Result<FetcherState, ActorError> {
         Ok(FetcherState { myself: myself.clone(), arguments, number: 0, running: None, waiting: None })
@@ -150,19 +150,19 @@ impl Actor for Fetcher {
 
     async fn handle(
         &self,
-        _: &Own<FetcherMessage>,
+        _: &SelfRef<FetcherMessage>,
         message: FetcherMessage,
         state: &mut FetcherState,
     ) -> Result<(), ActorError> {
         match message {
             FetcherMessage::Fetch { at_least, sources, reply } => state.request(at_least, sources, reply),
-            FetcherMessage::Place(place) => {
+            FetcherMessage::SlotAcquired(slot) => {
                 if let Some(running) = &mut state.running {
-                    running.place = Some(place);
+                    running.slot = Some(slot);
                     state.tick();
                 }
             }
-            FetcherMessage::Told { number, event } => {
+            FetcherMessage::IoEnded { number, event } => {
                 if number == state.number {
                     state.advance(event);
                 }
@@ -180,12 +180,12 @@ impl Actor for Fetcher {
 
 impl FetcherState {
     fn request(&mut self, at_least: Index, mut sources: Vec<NodeId>, reply: FetchReply) {
-        sources.retain(|source| *source != self.arguments.site.env.node);
+        sources.retain(|source| *source != self.arguments.context.env.node);
         sources.truncate(limits::TRANSFER_SOURCES_MAX);
         if sources.is_empty() {
             return reply.send(Err("there is no other node to copy from".to_owned()));
         }
-        let request = Request { at_least, sources, reply };
+        let request = FetchRequest { at_least, sources, reply };
         match &mut self.running {
             None => self.start(request),
             Some(running) if running.request.at_least >= at_least => running.request.reply = request.reply,
@@ -193,22 +193,22 @@ impl FetcherState {
         }
     }
 
-    fn start(&mut self, request: Request) {
+    fn start(&mut self, request: FetchRequest) {
         self.number += 1;
-        let fetch = Fetch::new(self.arguments.shard, request.at_least, request.sources.clone());
-        let shown = self.arguments.site.transfers.copies().begin(self.arguments.shard, CopyKind::Snapshot);
-        self.running = Some(Running { request, fetch, shown, place: None });
+        let fetch = SnapshotTransfer::new(self.arguments.shard, request.at_least, request.sources.clone());
+        let progress_report = self.arguments.context.transfers.progress().begin(self.arguments.shard, TransferKind::Snapshot);
+        self.running = Some(RunningFetch { request, fetch, progress_report, slot: None });
         self.myself.detail("copy", "waiting for a transfer slot");
-        let (places, myself) = (self.arguments.site.transfers.places(), self.myself.clone());
+        let (slots, myself) = (self.arguments.context.transfers.slots(), self.myself.clone());
         tokio::spawn(async move {
-            let place = places.acquire_owned().await.expect("the semaphore is never closed");
+            let slot = slots.acquire_owned().await.expect("the semaphore is never closed");
             // If this incarnation has stopped, dropping the message releases the slot.
-            let _ = myself.cast(FetcherMessage::Place(place));
+            let _ = myself.cast(FetcherMessage::SlotAcquired(slot));
         });
     }
 
     fn tick(&mut self) {
-        if self.running.as_ref().is_some_and(|running| running.place.is_some()) {
+        if self.running.as_ref().is_some_and(|running| running.slot.is_some()) {
             let tick = FetcherMessage::Tick { number: self.number };
             drop(self.myself.cast_after(limits::TRANSFER_TICK, tick));
             self.advance(Event::Tick);
@@ -218,11 +218,11 @@ impl FetcherState {
     fn advance(&mut self, event: Event) {
         let Some(running) = &mut self.running else { return };
         let mut effects = Vec::new();
-        running.fetch.step(self.arguments.site.transfers.now(), event, &mut effects);
+        running.fetch.step(self.arguments.context.transfers.now(), event, &mut effects);
         let progress = running.fetch.progress();
         if let Some(source) = progress.source {
             let ((files, all), (bytes, total)) = (progress.files, progress.bytes);
-            running.shown.reached(source, bytes, total);
+            running.progress_report.update(source, bytes, total);
             self.myself.detail("copy", format_args!("{files} of {all} files, {bytes} of {total} bytes, node {source}"));
         }
         for effect in effects {
@@ -231,73 +231,73 @@ impl FetcherState {
     }
 
     fn carry_out(&mut self, effect: Effect) {
-        let (shard, disk) = (self.arguments.shard, Arc::clone(&self.arguments.site.env.disk));
+        let (shard, disk) = (self.arguments.shard, Arc::clone(&self.arguments.context.env.disk));
         match effect {
-            Effect::Survey { ticket } => {
-                self.work(&self.arguments.folder, "listing local files", move || {
-                    let outcome = copy::survey(&*disk, shard).map_err(|error| error.to_string());
-                    Event::Surveyed { ticket, outcome }
+            Effect::ListLocal { ticket } => {
+                self.work(&self.arguments.dir, "listing local files", move || {
+                    let outcome = snapshot_transfer::list_local(&*disk, shard).map_err(|error| error.to_string());
+                    Event::Listed { ticket, outcome }
                 });
             }
-            Effect::AskManifest { ticket, source } => self.ask_manifest(ticket, source),
-            Effect::AskChunk { ticket, source, request } => self.ask_chunk(ticket, source, request),
-            Effect::Append { ticket, name, bytes, offset, piece } => {
-                self.arguments.site.metrics.of::<TransferMetrics>().transferred("fetched", piece.len() as u64);
+            Effect::RequestManifest { ticket, source } => self.request_manifest(ticket, source),
+            Effect::RequestChunk { ticket, source, request } => self.request_chunk(ticket, source, request),
+            Effect::Append { ticket, name, bytes, offset, chunk_data } => {
+                self.arguments.context.metrics.of::<TransferMetrics>().transferred("fetched", chunk_data.len() as u64);
                 self.work(&self.arguments.parts, "writing a downloaded chunk", move || {
-                    let outcome = copy::append(&*disk, shard, &name, bytes, offset, &piece);
+                    let outcome = snapshot_transfer::append(&*disk, shard, &name, bytes, offset, &chunk_data);
                     Event::Appended { ticket, outcome: outcome.map_err(|error| error.to_string()) }
                 });
             }
-            Effect::Measure { ticket, name } => {
+            Effect::Checksum { ticket, name } => {
                 self.work(&self.arguments.parts, "verifying a downloaded file", move || {
-                    let outcome = copy::measure(&*disk, shard, &name).map_err(|error| error.to_string());
-                    Event::Measured { ticket, outcome }
+                    let outcome = snapshot_transfer::checksum_file(&*disk, shard, &name).map_err(|error| error.to_string());
+                    Event::Checksummed { ticket, outcome }
                 });
             }
             Effect::Install { ticket, incoming } => {
-                self.work(&self.arguments.folder, "installing a snapshot", move || {
-                    let outcome = copy::install(&*disk, &incoming).map_err(|error| error.to_string());
+                self.work(&self.arguments.dir, "installing a snapshot", move || {
+                    let outcome = snapshot_transfer::install(&*disk, &incoming).map_err(|error| error.to_string());
                     Event::Installed { ticket, outcome }
                 });
             }
-            Effect::Arrived(arrived) => self.end(Ok(arrived)),
-            Effect::GaveUp { why } => self.end(Err(why)),
+            Effect::Completed(arrived) => self.end(Ok(arrived)),
+            Effect::Failed { why } => self.end(Err(why)),
         }
     }
 
-    fn work(&self, folder: &Folder, what: &'static str, work: impl FnOnce() -> Event + Send + 'static) {
+    fn work(&self, dir: &GroupDir, what: &'static str, work: impl FnOnce() -> Event + Send + 'static) {
         let (number, panicked) = (self.number, FetcherMessage::Panicked(what));
-        let work = move || FetcherMessage::Told { number, event: work() };
-        folder.run_for(&self.arguments.site.env, &self.myself, panicked, work);
+        let work = move || FetcherMessage::IoEnded { number, event: work() };
+        dir.run_for(&self.arguments.context.env, &self.myself, panicked, work);
     }
 
-    fn ask_manifest(&self, ticket: u64, source: NodeId) {
+    fn request_manifest(&self, ticket: u64, source: NodeId) {
         let body = ManifestRequest { shard: self.arguments.shard, keep: true }.encode();
-        let call = self.arguments.site.links.call(source, Method::Manifest, body, limits::TRANSFER_MANIFEST_DEADLINE);
+        let call = self.arguments.context.links.call(source, Method::Manifest, body, limits::TRANSFER_MANIFEST_DEADLINE);
         let (myself, number) = (self.myself.clone(), self.number);
         tokio::spawn(async move {
-            let read = |bytes: Bytes| Manifest::decode(&bytes).map_err(|error| Failure::Lost(error.to_string()));
+            let read = |bytes: Bytes| SnapshotManifest::decode(&bytes).map_err(|error| FetchFailure::Unusable(error.to_string()));
             let outcome = call.await.map_err(failure).and_then(read);
             // The response is not needed if this incarnation has stopped.
-            let _ = myself.cast(FetcherMessage::Told { number, event: Event::Manifest { ticket, outcome } });
+            let _ = myself.cast(FetcherMessage::IoEnded { number, event: Event::Manifest { ticket, outcome } });
         });
     }
 
-    fn ask_chunk(&self, ticket: u64, source: NodeId, request: ChunkRequest) {
-        let wait = self.arguments.site.transfers.reserve(u64::from(request.length));
-        let (links, myself, number) = (self.arguments.site.links.clone(), self.myself.clone(), self.number);
+    fn request_chunk(&self, ticket: u64, source: NodeId, request: ChunkRequest) {
+        let wait = self.arguments.context.transfers.reserve(u64::from(request.length));
+        let (links, myself, number) = (self.arguments.context.links.clone(), self.myself.clone(), self.number);
         tokio::spawn(async move {
             tokio::time::sleep(wait).await;
             let call = links.call(source, Method::Chunk, request.encode(), limits::TRANSFER_CHUNK_DEADLINE);
             let outcome = call.await.map_err(failure);
             // The response is not needed if this incarnation has stopped.
-            let _ = myself.cast(FetcherMessage::Told { number, event: Event::Chunk { ticket, outcome } });
+            let _ = myself.cast(FetcherMessage::IoEnded { number, event: Event::Chunk { ticket, outcome } });
         });
     }
 
-    fn end(&mut self, outcome: Result<Arrived, String>) {
+    fn end(&mut self, outcome: Result<InstalledSnapshot, String>) {
         let Some(running) = self.running.take() else { return };
-        let (shard, metrics) = (self.arguments.shard, self.arguments.site.metrics.of::<TransferMetrics>());
+        let (shard, metrics) = (self.arguments.shard, self.arguments.context.metrics.of::<TransferMetrics>());
         match &outcome {
             Ok(arrived) => {
                 metrics.transfer_ended("arrived");
@@ -321,19 +321,19 @@ impl FetcherState {
 }
 
 /// Classifies a failed call to a source node.
-fn failure(error: CallError) -> Failure {
+fn failure(error: CallError) -> FetchFailure {
     let why = error.to_string();
     match error {
-        CallError::Overloaded(_) | CallError::Timeout(_) => Failure::Busy(why),
-        CallError::Unreachable(_) | CallError::TooLarge(_) => Failure::Lost(why),
+        CallError::Overloaded(_) | CallError::Timeout(_) => FetchFailure::Busy(why),
+        CallError::Unreachable(_) | CallError::TooLarge(_) => FetchFailure::Unusable(why),
         CallError::Fault { node, fault } => match fault.code {
-            FaultCode::Overloaded => Failure::Busy(why),
-            FaultCode::UnknownMethod | FaultCode::Unanswered | FaultCode::TooLarge => Failure::Lost(why),
-            FaultCode::Application => match Refusal::decode(&fault.detail) {
-                Refusal::Busy => Failure::Busy(format!("node {node} is serving too many transfers")),
-                Refusal::Gone => Failure::Gone(format!("node {node} no longer has the file")),
-                Refusal::NoSnapshot => Failure::Lost(format!("node {node} has no snapshot")),
-                Refusal::Failed(why) => Failure::Lost(format!("node {node}: {why}")),
+            FaultCode::Overloaded => FetchFailure::Busy(why),
+            FaultCode::UnknownMethod | FaultCode::Unanswered | FaultCode::TooLarge => FetchFailure::Unusable(why),
+            FaultCode::Application => match TransferRefusal::decode(&fault.detail) {
+                TransferRefusal::Busy => FetchFailure::Busy(format!("node {node} is serving too many transfers")),
+                TransferRefusal::Gone => FetchFailure::Gone(format!("node {node} no longer has the file")),
+                TransferRefusal::NoSnapshot => FetchFailure::Unusable(format!("node {node} has no snapshot")),
+                TransferRefusal::Failed(why) => FetchFailure::Unusable(format!("node {node}: {why}")),
             },
         },
     }

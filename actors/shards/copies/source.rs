@@ -7,33 +7,33 @@
 use bytes::Bytes;
 use millpond::id::{NodeId, ShardId};
 use millpond::limits;
-use millpond::storage::copy;
+use millpond::storage::snapshot_transfer;
 use millpond::storage::snapshot::SnapshotError;
-use millpond::transfer::wire::{ChunkRequest, Manifest, ManifestRequest, Refusal};
-use millpond::transfer::{Purpose, TransferError};
+use millpond::transfer::wire::{ChunkRequest, SnapshotManifest, ManifestRequest, TransferRefusal};
+use millpond::transfer::{LeasePurpose, TransferError};
 
-use crate::env::Lane;
-use crate::links::{Answer, Fault, FaultCode};
+use crate::env::Pool;
+use crate::links::{RpcResponder, Fault, FaultCode};
 use crate::shards::metrics::TransferMetrics;
-use crate::site::Site;
+use crate::context::NodeContext;
 
 /// The number of attempts to lease the newest snapshot, which a newer one may replace at any time.
-const LOOKS_MAX: u32 = 3;
+const LEASE_ATTEMPTS_MAX: u32 = 3;
 
 /// Responds with the manifest of a group's newest snapshot, and leases its files to the caller if requested.
-pub fn manifest(site: &Site, from: NodeId, body: Bytes, answer: Answer) {
-    let here = site.clone();
-    run(site, answer, move || read_manifest(&here, from, &body));
+pub fn manifest(context: &NodeContext, from: NodeId, body: Bytes, answer: RpcResponder) {
+    let here = context.clone();
+    run(context, answer, move || read_manifest(&here, from, &body));
 }
 
 /// Responds with a chunk of a file that is leased to the caller, within the node's rate limit. A caller has only a few requests in flight,
 /// so few wait here.
-pub fn chunk(site: &Site, from: NodeId, body: Bytes, answer: Answer) {
+pub fn chunk(context: &NodeContext, from: NodeId, body: Bytes, answer: RpcResponder) {
     let length = ChunkRequest::decode(&body).ok().flatten().map_or(0, |request| u64::from(request.length));
-    let (here, wait) = (site.clone(), site.transfers.reserve_serving(length));
+    let (here, wait) = (context.clone(), context.transfers.reserve_serving(length));
     let serve = move || {
-        let site = here.clone();
-        run(&site, answer, move || read_chunk(&here, from, &body));
+        let context = here.clone();
+        run(&context, answer, move || read_chunk(&here, from, &body));
     };
     if wait.is_zero() {
         serve();
@@ -45,77 +45,77 @@ pub fn chunk(site: &Site, from: NodeId, body: Bytes, answer: Answer) {
     }
 }
 
-pub(super) fn run(site: &Site, answer: Answer, work: impl FnOnce() -> Result<Bytes, Refusal> + Send + 'static) {
-    let Ok(place) = site.transfers.reads().try_acquire_owned() else {
+pub(super) fn run(context: &NodeContext, answer: RpcResponder, work: impl FnOnce() -> Result<Bytes, TransferRefusal> + Send + 'static) {
+    let Ok(permit) = context.transfers.reads().try_acquire_owned() else {
         answer.send(Err(Fault::of(FaultCode::Overloaded)));
         return;
     };
     let job = move || {
         // If the job panics, dropping `answer` reports the call as unanswered.
         answer.send(work().map_err(|refusal| Fault::application(refusal.encode())));
-        drop(place);
+        drop(permit);
     };
-    site.env.blocking.run(Lane::Files, Box::new(job));
+    context.env.blocking.run(Pool::Files, Box::new(job));
 }
 
-fn read_manifest(site: &Site, from: NodeId, body: &[u8]) -> Result<Bytes, Refusal> {
+fn read_manifest(context: &NodeContext, from: NodeId, body: &[u8]) -> Result<Bytes, TransferRefusal> {
     let ManifestRequest { shard, keep } = ManifestRequest::decode(body).map_err(unreadable)?;
-    let manifest = if keep { newest(site, from, Purpose::Replica, shard)? } else { named(site, shard)? };
+    let manifest = if keep { newest(context, from, LeasePurpose::Replica, shard)? } else { unleased_manifest(context, shard)? };
     Ok(manifest.encode())
 }
 
 /// Returns the manifest of a group's newest snapshot without a lease, so its files may be deleted at any time. Blocking.
-fn named(site: &Site, shard: ShardId) -> Result<Manifest, Refusal> {
-    let newest = copy::newest(&*site.env.disk, shard).map_err(failed)?.ok_or(Refusal::NoSnapshot)?;
+fn unleased_manifest(context: &NodeContext, shard: ShardId) -> Result<SnapshotManifest, TransferRefusal> {
+    let newest = snapshot_transfer::describe_newest(&*context.env.disk, shard).map_err(failed)?.ok_or(TransferRefusal::NoSnapshot)?;
     let (bytes, hash) = (newest.file.bytes, newest.file.hash);
-    Ok(Manifest { lease: 0, position: newest.position, bytes, hash, segments: newest.segments })
+    Ok(SnapshotManifest { lease: 0, position: newest.position, bytes, hash, segments: newest.segments })
 }
 
 /// Returns the manifest of a group's newest snapshot and leases its files to a node. Blocking.
-pub fn newest(site: &Site, from: NodeId, purpose: Purpose, shard: ShardId) -> Result<Manifest, Refusal> {
-    let (disk, transfers) = (&*site.env.disk, &site.transfers);
-    for _ in 0..LOOKS_MAX {
-        let newest = copy::newest(disk, shard).map_err(failed)?.ok_or(Refusal::NoSnapshot)?;
+pub fn newest(context: &NodeContext, from: NodeId, purpose: LeasePurpose, shard: ShardId) -> Result<SnapshotManifest, TransferRefusal> {
+    let (disk, transfers) = (&*context.env.disk, &context.transfers);
+    for _ in 0..LEASE_ATTEMPTS_MAX {
+        let newest = snapshot_transfer::describe_newest(disk, shard).map_err(failed)?.ok_or(TransferRefusal::NoSnapshot)?;
         let (position, segments) = (newest.position, newest.segments);
         if segments.len() > limits::TRANSFER_SEGMENTS_MAX {
-            return Err(Refusal::Failed(format!(
+            return Err(TransferRefusal::Failed(format!(
                 "the snapshot has too many segments to transfer ({})",
                 segments.len()
             )));
         }
         let now = transfers.now();
-        let lease = transfers.leases().give(now, from, purpose, shard, position.index, &segments);
-        let lease = lease.ok_or(Refusal::Busy)?;
+        let lease = transfers.leases().grant(now, from, purpose, shard, position.index, &segments);
+        let lease = lease.ok_or(TransferRefusal::Busy)?;
         // A file may have been deleted before the lease was granted.
-        if copy::is_there(disk, shard, position.index, &segments).map_err(failed)? {
+        if snapshot_transfer::all_files_exist(disk, shard, position.index, &segments).map_err(failed)? {
             tracing::info!(%shard, node = from.0, index = position.index.0, "serving a snapshot to another node");
-            return Ok(Manifest { lease, position, bytes: newest.file.bytes, hash: newest.file.hash, segments });
+            return Ok(SnapshotManifest { lease, position, bytes: newest.file.bytes, hash: newest.file.hash, segments });
         }
     }
-    Err(Refusal::Failed("files of the newest snapshot are missing".to_owned()))
+    Err(TransferRefusal::Failed("files of the newest snapshot are missing".to_owned()))
 }
 
-fn read_chunk(site: &Site, from: NodeId, body: &[u8]) -> Result<Bytes, Refusal> {
-    let too_long = || Refusal::Failed("the requested chunk is too large".to_owned());
-    let piece = piece(site, from, ChunkRequest::decode(body).map_err(unreadable)?.ok_or_else(too_long)?)?;
-    site.metrics.of::<TransferMetrics>().transferred("served", piece.len() as u64);
-    Ok(piece)
+fn read_chunk(context: &NodeContext, from: NodeId, body: &[u8]) -> Result<Bytes, TransferRefusal> {
+    let too_long = || TransferRefusal::Failed("the requested chunk is too large".to_owned());
+    let read_leased_chunk = read_leased_chunk(context, from, ChunkRequest::decode(body).map_err(unreadable)?.ok_or_else(too_long)?)?;
+    context.metrics.of::<TransferMetrics>().transferred("served", read_leased_chunk.len() as u64);
+    Ok(read_leased_chunk)
 }
 
 /// Reads a chunk of a file that is leased to a node. Blocking.
-pub fn piece(site: &Site, from: NodeId, request: ChunkRequest) -> Result<Bytes, Refusal> {
-    let now = site.transfers.now();
-    let path = site.transfers.leases().used(now, from, request.lease, request.shard, request.file);
-    let path = path.ok_or(Refusal::Gone)?;
-    let piece = copy::read_piece(&*site.env.disk, &path, request.offset, request.length as usize);
-    piece.map_err(failed)?.ok_or(Refusal::Gone)
+pub fn read_leased_chunk(context: &NodeContext, from: NodeId, request: ChunkRequest) -> Result<Bytes, TransferRefusal> {
+    let now = context.transfers.now();
+    let path = context.transfers.leases().renew(now, from, request.lease, request.shard, request.file);
+    let path = path.ok_or(TransferRefusal::Gone)?;
+    let read_leased_chunk = snapshot_transfer::read_chunk(&*context.env.disk, &path, request.offset, request.length as usize);
+    read_leased_chunk.map_err(failed)?.ok_or(TransferRefusal::Gone)
 }
 
-fn failed(error: SnapshotError) -> Refusal {
+fn failed(error: SnapshotError) -> TransferRefusal {
     tracing::warn!(%error, "cannot read a snapshot that another node requested");
-    Refusal::Failed(error.to_string())
+    TransferRefusal::Failed(error.to_string())
 }
 
-fn unreadable(error: TransferError) -> Refusal {
-    Refusal::Failed(error.to_string())
+fn unreadable(error: TransferError) -> TransferRefusal {
+    TransferRefusal::Failed(error.to_string())
 }

@@ -4,47 +4,47 @@
 //! WAL writer, to peers, and to its sealer and snapshotter. At startup it loads its snapshot, then its Raft log, and joins the group only
 //! when it has both. A restart loses only the unanswered requests, because the next incarnation reads the same snapshot and log.
 
-mod carry_out;
-mod copying;
-mod sealing;
-mod steering;
+mod effects;
+mod snapshot_fetch;
+mod segments;
+mod membership;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::consensus::{Effect, Event, Message, PeerStatus};
-use millpond::consensus::{Replica as Core, ReplicaOptions, Role, hard_state_behind};
-use millpond::entry::{Members, Recovered};
+use millpond::consensus::{Effect, Event, RaftMessage, PeerStatus};
+use millpond::consensus::{Replica as Core, ReplicaOptions, Role, hard_state_after_snapshot};
+use millpond::entry::{Members, RecoveredRaftLog};
 use millpond::id::{Incarnation, Index, NodeId, ReplicaId, ShardId};
 use millpond::limits;
-use millpond::merging;
-use millpond::query::View;
-use millpond::retention::Policy;
+use millpond::compaction;
+use millpond::query::ShardView;
+use millpond::retention::RetentionPolicy;
 use millpond::shard::Command;
 use millpond::shard::lifecycle::{Event as LifecycleEvent, Lifecycle, LifecycleOptions};
-use millpond::storage::wal::LogOp;
+use millpond::storage::wal::RaftLogOp;
 use ractor::RpcReplyPort;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-use crate::board::heads::{Admission, Budget, Heads, Pace};
-use crate::board::{Board, Phase, Standing};
-use crate::env::{Env, Lane};
+use crate::state::heads::{ThrottleDecision, HeadLimits, HeadTotals, WriteThrottle};
+use crate::state::{NodeState, LocalReplicaPhase, ReplicaReport};
+use crate::env::{Env, Pool};
 use crate::links::Links;
-use crate::log_writer::LogWriterMessage;
-use crate::machine::{Machine, Origin};
+use crate::wal_writer::WalWriterMessage;
+use crate::state_machine::{StateMachine, RestoredSnapshot};
 use crate::messages::append::{AppendOutcome, AppendReply};
 use crate::messages::{ReadRefusal, ReplicaMessage};
-use crate::shards::Group;
+use crate::shards::GroupConfig;
 use crate::shards::copies::fetcher::FetcherMessage;
 use crate::shards::metrics::ShardMetrics;
 use crate::shards::sealer::SealerMessage;
 use crate::shards::snapshotter::SnapshotterMessage;
-use crate::site::folder::Folder;
-use crate::site::transfers::Transfers;
-use crate::supervision::{Actor, ActorError, Address, Own};
+use crate::context::group_dir::GroupDir;
+use crate::context::transfers::Transfers;
+use crate::supervision::{Actor, ActorError, Address, SelfRef};
 
 #[derive(Debug)]
 pub struct ReplicaActor;
@@ -52,24 +52,24 @@ pub struct ReplicaActor;
 pub struct ReplicaArguments {
     /// The group and the local replica. In a new group the preferred leader campaigns immediately, so that leaders are spread over the
     /// nodes from the start.
-    pub group: Group,
+    pub group: GroupConfig,
     /// The node's head memory limits.
-    pub budget: Budget,
-    pub folder: Folder,
+    pub head_limits: HeadLimits,
+    pub dir: GroupDir,
     /// A head older than this is sealed regardless of its size.
     pub head_age_max: Duration,
-    pub retention: Arc<Policy>,
-    pub merging: merging::Policy,
+    pub retention: Arc<RetentionPolicy>,
+    pub compaction: compaction::CompactionPolicy,
     /// The node's single compaction slot, shared by the shards that it leads.
-    pub merges: Arc<Semaphore>,
+    pub compaction_slots: Arc<Semaphore>,
     /// `None` for the metadata group.
     pub sealer: Option<Address<SealerMessage>>,
     pub snapshotter: Address<SnapshotterMessage>,
     pub fetcher: Address<FetcherMessage>,
-    pub log: Address<LogWriterMessage>,
+    pub wal: Address<WalWriterMessage>,
     pub links: Links,
     /// The shared node state, where the replica publishes its status.
-    pub board: Board,
+    pub node_state: NodeState,
     pub env: Env,
     pub metrics: Arc<ShardMetrics>,
     /// Notified of ingest, so that transfers slow down for it.
@@ -79,54 +79,54 @@ pub struct ReplicaArguments {
 impl ReplicaArguments {
     /// Returns the clock that shard time follows, in nanoseconds since the Unix epoch.
     fn now(&self) -> i64 {
-        self.board.time().clamped_now(self.env.clock.now())
+        self.node_state.time().clamped_now(self.env.clock.now())
     }
 
     fn lifecycle_options(&self) -> LifecycleOptions {
-        let (idle_after, idle_bytes_min) = self.env.knobs.head_rest;
+        let (idle_after, idle_bytes_min) = self.env.knobs.head_idle;
         LifecycleOptions {
             has_records: self.group.shard != ShardId::METADATA,
             head_age_max: self.head_age_max,
             idle_after,
             idle_bytes_min,
             retention: Arc::clone(&self.retention),
-            compaction: self.merging,
+            compaction: self.compaction,
         }
     }
 }
 
 pub struct ReplicaState {
-    myself: Own<ReplicaMessage>,
+    myself: SelfRef<ReplicaMessage>,
     arguments: ReplicaArguments,
     /// The node of each replica in the group, according to the cluster state.
-    homes: BTreeMap<ReplicaId, NodeId>,
+    locations: BTreeMap<ReplicaId, NodeId>,
     /// Replica locations learned from incoming messages. A node that was offline for long may have an outdated cluster state.
-    heard: BTreeMap<ReplicaId, NodeId>,
+    learned_locations: BTreeMap<ReplicaId, NodeId>,
     /// `None` until the snapshot is loaded.
-    machine: Option<Box<Machine>>,
-    /// The snapshot that `machine` was restored from, if any.
-    origin: Option<Origin>,
+    state_machine: Option<Box<StateMachine>>,
+    /// The snapshot that `state_machine` was restored from, if any.
+    restored_from: Option<RestoredSnapshot>,
     /// `None` until the Raft log is loaded.
     core: Option<Core>,
     effects: Vec<Effect>,
     ticks: u64,
     tickets: u64,
     proposals: BTreeMap<u64, (AppendReply, Instant)>,
-    reads: BTreeMap<u64, RpcReplyPort<Result<View, ReadRefusal>>>,
+    reads: BTreeMap<u64, RpcReplyPort<Result<ShardView, ReadRefusal>>>,
     /// Confirmed reads that wait until their index is applied.
-    ripening: BTreeMap<Index, Vec<RpcReplyPort<Result<View, ReadRefusal>>>>,
+    reads_awaiting_apply: BTreeMap<Index, Vec<RpcReplyPort<Result<ShardView, ReadRefusal>>>>,
     lifecycle: Lifecycle,
     /// One entry for each pending seal of `lifecycle`, in the same order.
-    seals: VecDeque<sealing::SealData>,
+    seals: VecDeque<segments::SealData>,
     /// Set while the replica needs a snapshot because the leader has trimmed the entries that it lacks.
-    copying: Option<copying::Copying>,
+    snapshot_fetch: Option<snapshot_fetch::SnapshotFetch>,
     /// Held while a seal of this leader compacts segments.
     compaction_slot: Option<OwnedSemaphorePermit>,
     started: Instant,
     /// The payload bytes of each WAL write that is not yet durable, by write number.
     unpersisted: BTreeMap<u64, u64>,
     /// Applies backpressure to writes while sealing falls behind.
-    pace: Pace,
+    throttle: WriteThrottle,
 }
 
 impl Actor for ReplicaActor {
@@ -136,32 +136,32 @@ impl Actor for ReplicaActor {
 
     async fn pre_start(
         &self,
-        myself: &Own<ReplicaMessage>,
+        myself: &SelfRef<ReplicaMessage>,
         arguments: ReplicaArguments,
     ) -> Result<ReplicaState, ActorError> {
         let mut state = ReplicaState {
             myself: myself.clone(),
             lifecycle: Lifecycle::new(arguments.lifecycle_options()),
             arguments,
-            homes: BTreeMap::new(),
-            heard: BTreeMap::new(),
-            machine: None,
-            origin: None,
+            locations: BTreeMap::new(),
+            learned_locations: BTreeMap::new(),
+            state_machine: None,
+            restored_from: None,
             core: None,
             effects: Vec::new(),
             ticks: 0,
             tickets: 0,
             proposals: BTreeMap::new(),
             reads: BTreeMap::new(),
-            ripening: BTreeMap::new(),
+            reads_awaiting_apply: BTreeMap::new(),
             seals: VecDeque::new(),
-            copying: None,
+            snapshot_fetch: None,
             compaction_slot: None,
             started: Instant::now(),
             unpersisted: BTreeMap::new(),
-            pace: Pace::default(),
+            throttle: WriteThrottle::default(),
         };
-        state.look_for_homes();
+        state.refresh_locations();
         state.publish();
         state.restore();
         Ok(state)
@@ -169,7 +169,7 @@ impl Actor for ReplicaActor {
 
     async fn handle(
         &self,
-        _: &Own<ReplicaMessage>,
+        _: &SelfRef<ReplicaMessage>,
         message: ReplicaMessage,
         state: &mut ReplicaState,
     ) -> Result<(), ActorError> {
@@ -180,11 +180,11 @@ impl Actor for ReplicaActor {
 impl Drop for ReplicaState {
     /// Publishes that the replica is down, so that it does not appear to be leader after a stop or a crash.
     fn drop(&mut self) {
-        let Group { shard, id, .. } = self.arguments.group;
-        self.arguments.board.shards().set_status(Standing {
-            phase: Phase::Down,
+        let GroupConfig { shard, id, .. } = self.arguments.group;
+        self.arguments.node_state.shards().set_status(ReplicaReport {
+            phase: LocalReplicaPhase::Down,
             replica: Some(id),
-            ..Standing::unknown(shard)
+            ..ReplicaReport::unknown(shard)
         });
     }
 }
@@ -196,7 +196,7 @@ impl ReplicaState {
             ReplicaMessage::Restored(outcome) => self.restored(outcome),
             ReplicaMessage::Opened { incarnation, recovered } => self.opened(incarnation, recovered),
             ReplicaMessage::ClusterChanged => {
-                self.look_for_homes();
+                self.refresh_locations();
                 Ok(())
             }
             ReplicaMessage::Receive { from, message } => self.received(from, &message),
@@ -206,36 +206,36 @@ impl ReplicaState {
             ReplicaMessage::Persisted { .. } => Ok(()),
             ReplicaMessage::Fetched { number, entries } => self.advance(Event::Fetched { number, entries }),
             ReplicaMessage::Append { payload, reply } => self.append(payload, reply),
-            ReplicaMessage::Held { payload, reply } => self.propose(payload, reply),
+            ReplicaMessage::DelayedAppend { payload, reply } => self.propose(payload, reply),
             ReplicaMessage::Read { linearizable, reply } => self.read(linearizable, reply),
-            ReplicaMessage::Seal { let_go } => {
-                self.step_lifecycle(LifecycleEvent::SealRequested { force_trim: let_go })
+            ReplicaMessage::Seal { force_trim } => {
+                self.step_lifecycle(LifecycleEvent::SealRequested { force_trim: force_trim })
             }
             ReplicaMessage::WorkerStarted(stage) => self.step_lifecycle(LifecycleEvent::WorkerStarted(stage)),
             ReplicaMessage::RetrySeal => self.step_lifecycle(LifecycleEvent::RetryDue),
             ReplicaMessage::SegmentWritten { through, outcome } => self.segment_written(through, outcome),
-            ReplicaMessage::Merged { through, merged } => self.compaction_ended(through, merged),
+            ReplicaMessage::CompactionEnded { through, result } => self.compaction_ended(through, result),
             ReplicaMessage::SnapshotWritten { through, outcome } => self.snapshot_written(through, outcome),
-            ReplicaMessage::Copied(outcome) => self.copied(outcome),
-            ReplicaMessage::RetryCopy { leader, position } => {
-                self.retry_copy(leader, position);
+            ReplicaMessage::SnapshotFetched(outcome) => self.snapshot_fetched(outcome),
+            ReplicaMessage::RetrySnapshotFetch { leader, position } => {
+                self.retry_snapshot_fetch(leader, position);
                 Ok(())
             }
-            ReplicaMessage::Transfer(node) => self.transfer(node),
-            ReplicaMessage::Doubted(node) if self.leader() == Some(node) => self.advance(Event::Campaign),
-            ReplicaMessage::Doubted(_) => Ok(()),
+            ReplicaMessage::TransferLeadership(node) => self.transfer_leadership(node),
+            ReplicaMessage::PeerSuspected(node) if self.leader() == Some(node) => self.advance(Event::Campaign),
+            ReplicaMessage::PeerSuspected(_) => Ok(()),
             ReplicaMessage::Segment { offsets, reply } => {
                 drop(reply.send(self.segment(offsets)));
                 Ok(())
             }
             ReplicaMessage::Repaired(segments) => {
-                if let Some(machine) = &mut self.machine {
-                    machine.replace(&segments);
+                if let Some(state_machine) = &mut self.state_machine {
+                    state_machine.replace(&segments);
                 }
                 Ok(())
             }
             ReplicaMessage::SnapshotRepaired => {
-                if self.core.is_none() && self.machine.as_ref().is_some_and(|machine| machine.is_from_before_damage()) {
+                if self.core.is_none() && self.state_machine.as_ref().is_some_and(|state_machine| state_machine.has_corrupt_newer_snapshot()) {
                     self.myself.renew("restarting from a repaired snapshot");
                 }
                 Ok(())
@@ -246,61 +246,61 @@ impl ReplicaState {
 
     /// Reads the snapshot on a worker thread.
     fn restore(&self) {
-        let ReplicaArguments { env, group, folder, .. } = &self.arguments;
+        let ReplicaArguments { env, group, dir, .. } = &self.arguments;
         let (disk, shard) = (Arc::clone(&env.disk), group.shard);
-        folder.run(env, Lane::Files, &self.myself, "reading the snapshot", move || {
-            let restored = Machine::restore(&disk, shard).map(|(machine, origin)| (Box::new(machine), origin));
+        dir.run(env, Pool::Files, &self.myself, "reading the snapshot", move || {
+            let restored = StateMachine::restore(&disk, shard).map(|(state_machine, origin)| (Box::new(state_machine), origin));
             ReplicaMessage::Restored(restored.map_err(|error| error.to_string()))
         });
     }
 
-    fn restored(&mut self, outcome: Result<(Box<Machine>, Option<Origin>), String>) -> Result<(), ActorError> {
-        let (machine, origin) = outcome.map_err(|error| format!("cannot read the snapshot: {error}"))?;
-        if let Machine::Metadata(metadata) = &*machine {
-            self.arguments.board.cluster().publish(Arc::clone(metadata.cluster()));
+    fn restored(&mut self, outcome: Result<(Box<StateMachine>, Option<RestoredSnapshot>), String>) -> Result<(), ActorError> {
+        let (state_machine, origin) = outcome.map_err(|error| format!("cannot read the snapshot: {error}"))?;
+        if let StateMachine::Metadata(metadata) = &*state_machine {
+            self.arguments.node_state.cluster().publish(Arc::clone(metadata.cluster()));
         }
-        (self.machine, self.origin) = (Some(machine), origin);
-        self.open_log()
+        (self.state_machine, self.restored_from) = (Some(state_machine), origin);
+        self.open_raft_log()
     }
 
-    fn open_log(&self) -> Result<(), ActorError> {
-        let Group { shard, id: replica, .. } = self.arguments.group;
+    fn open_raft_log(&self) -> Result<(), ActorError> {
+        let GroupConfig { shard, id: replica, .. } = self.arguments.group;
         let (incarnation, reply) = (self.myself.incarnation(), self.myself.clone());
-        self.arguments.log.cast(LogWriterMessage::Open { shard, replica, incarnation, reply })?;
+        self.arguments.wal.cast(WalWriterMessage::Open { shard, replica, incarnation, reply })?;
         Ok(())
     }
 
-    fn opened(&mut self, incarnation: Incarnation, recovered: Recovered) -> Result<(), ActorError> {
+    fn opened(&mut self, incarnation: Incarnation, recovered: RecoveredRaftLog) -> Result<(), ActorError> {
         if incarnation != self.myself.incarnation() {
             return Ok(());
         }
-        let machine = self.machine.as_ref().expect("the Raft log is opened after the snapshot is loaded");
+        let state_machine = self.state_machine.as_ref().expect("the Raft log is opened after the snapshot is loaded");
         let behind = self
-            .origin
+            .restored_from
             .as_ref()
-            .and_then(|Origin { position, .. }| Some((*position, hard_state_behind(&recovered, *position)?)));
+            .and_then(|RestoredSnapshot { position, .. }| Some((*position, hard_state_after_snapshot(&recovered, *position)?)));
         if let Some((at, hard_state)) = behind {
             // The snapshot was fetched from a peer and is ahead of the Raft log. Reset the log to it, then open the log again.
-            return self.persist(0, LogOp::Install { at, hard_state });
+            return self.persist(0, RaftLogOp::Install { at, hard_state });
         }
-        let Group { shard, id, began, .. } = &self.arguments.group;
+        let GroupConfig { shard, id, initial_members, .. } = &self.arguments.group;
         let options = ReplicaOptions {
             shard: *shard,
             id: *id,
-            members: self.origin.as_ref().map_or_else(|| began.clone(), |origin| origin.members.clone()),
+            members: self.restored_from.as_ref().map_or_else(|| initial_members.clone(), |origin| origin.members.clone()),
             boot: self.arguments.env.boot,
             incarnation,
-            seed: self.arguments.env.random.draw(),
+            seed: self.arguments.env.random.next_u64(),
             knobs: self.arguments.env.knobs.consensus,
         };
         let Members { voters, outgoing, learners, .. } = &options.members;
         tracing::debug!(
-            name: "replica_started", node = self.arguments.env.node.0, shard = %shard, replica = id.0, index = machine.applied().0, ?voters,
+            name: "replica_started", node = self.arguments.env.node.0, shard = %shard, replica = id.0, index = state_machine.applied().0, ?voters,
             ?outgoing, ?learners, "replica started"
         );
-        match Core::new(options, recovered, machine.applied()) {
+        match Core::new(options, recovered, state_machine.applied()) {
             Ok(core) => self.core = Some(core),
-            Err(error) if machine.is_from_before_damage() => {
+            Err(error) if state_machine.has_corrupt_newer_snapshot() => {
                 tracing::error!(shard = %self.arguments.group.shard, %error, "replica cannot start until its snapshot is repaired");
                 self.myself.detail("waits", format_args!("for its snapshot to be repaired: {error}"));
                 return Ok(());
@@ -314,30 +314,30 @@ impl ReplicaState {
         Ok(())
     }
 
-    fn look_for_homes(&mut self) {
+    fn refresh_locations(&mut self) {
         let group = &self.arguments.group;
-        let homes = self.arguments.board.cluster().borrow().homes(group.shard);
-        self.homes = if homes.is_empty() { group.homes.clone() } else { homes };
+        let locations = self.arguments.node_state.cluster().borrow().replica_locations(group.shard);
+        self.locations = if locations.is_empty() { group.locations.clone() } else { locations };
     }
 
     /// Returns the node of a replica, if known.
-    fn home(&self, id: ReplicaId) -> Option<NodeId> {
-        self.homes.get(&id).or_else(|| self.heard.get(&id)).copied()
+    fn node_of(&self, id: ReplicaId) -> Option<NodeId> {
+        self.locations.get(&id).or_else(|| self.learned_locations.get(&id)).copied()
     }
 
     fn received(&mut self, from: NodeId, bytes: &Bytes) -> Result<(), ActorError> {
-        let message = Message::decode(bytes);
-        if let Ok(Message { from: id, .. }) = &message
-            && !self.homes.contains_key(id)
+        let message = RaftMessage::decode(bytes);
+        if let Ok(RaftMessage { from: id, .. }) = &message
+            && !self.locations.contains_key(id)
         {
-            if self.heard.len() >= limits::MEMBERS_MAX {
-                self.heard.pop_first();
+            if self.learned_locations.len() >= limits::MEMBERS_MAX {
+                self.learned_locations.pop_first();
             }
-            self.heard.insert(*id, from);
+            self.learned_locations.insert(*id, from);
         }
         match message {
             // Drop entries while the WAL is stalled, for example by a full disk, so that they do not pile up in memory. Raft resends them.
-            Ok(message) if message.payload_bytes() > 0 && self.is_behind() => Ok(()),
+            Ok(message) if message.payload_bytes() > 0 && self.is_wal_stalled() => Ok(()),
             Ok(message) => self.advance(Event::Receive(message)),
             Err(error) => {
                 tracing::warn!(shard = %self.arguments.group.shard, %error, "dropping a Raft message that cannot be decoded");
@@ -348,7 +348,7 @@ impl ReplicaState {
 
     fn persisted(&mut self, number: u64) -> Result<(), ActorError> {
         if self.core.is_none() {
-            return self.open_log();
+            return self.open_raft_log();
         }
         let restarted = self.myself.incarnation() > Incarnation(1);
         let takes_all =
@@ -368,7 +368,7 @@ impl ReplicaState {
         self.step_lifecycle(LifecycleEvent::SealCheck { tick })?;
         self.step_lifecycle(LifecycleEvent::RetentionCheck { tick })?;
         self.step_lifecycle(LifecycleEvent::KeyCheck { tick })?;
-        if self.arguments.group.leads_first && self.core.as_ref().is_some_and(is_untouched) {
+        if self.arguments.group.leads_first && self.core.as_ref().is_some_and(never_had_leader) {
             // The other replicas may not be running yet, so this is repeated on every tick.
             self.advance(Event::Campaign)?;
         }
@@ -379,10 +379,10 @@ impl ReplicaState {
         // During a move, publish and reconcile on every tick, because the planner waits for the new replica to catch up. Otherwise only
         // learners can change, which is not urgent.
         self.ticks += 1;
-        let moves = self.arguments.board.cluster().borrow().moves().contains_key(&self.arguments.group.shard);
+        let moves = self.arguments.node_state.cluster().borrow().moves().contains_key(&self.arguments.group.shard);
         if moves || self.ticks.is_multiple_of(limits::PUBLISH_TICKS) {
             self.publish();
-            return self.steer();
+            return self.reconcile_membership();
         }
         Ok(())
     }
@@ -391,20 +391,20 @@ impl ReplicaState {
     /// take resources from sealing.
     fn append(&mut self, payload: Bytes, reply: AppendReply) -> Result<(), ActorError> {
         let leads = self.core.as_ref().is_some_and(|core| core.role() == Role::Leader);
-        let Some(machine) = self.machine.as_ref().filter(|_| leads && self.ingests()) else {
+        let Some(state_machine) = self.state_machine.as_ref().filter(|_| leads && self.ingests()) else {
             return self.propose(payload, reply);
         };
-        let ReplicaArguments { board, budget, .. } = &self.arguments;
-        let (bytes, own) = (Command::raw_bytes(&payload).max(payload.len() as u64), budget.weigh(machine.head()));
-        let elsewhere = board.peers().max_pressure(self.homes.values().copied()).excess;
-        let heads = Heads { elsewhere, ..board.shards().heads(budget) };
-        match self.pace.admit(Instant::now(), bytes, own, heads, *budget) {
-            Admission::Now => self.propose(payload, reply),
-            Admission::After(wait) => {
-                drop(self.myself.cast_after(wait, ReplicaMessage::Held { payload, reply }));
+        let ReplicaArguments { node_state, head_limits, .. } = &self.arguments;
+        let (bytes, own) = (Command::raw_bytes(&payload).max(payload.len() as u64), head_limits.weighted_size(state_machine.head()));
+        let peer_excess = node_state.peers().max_pressure(self.locations.values().copied()).excess;
+        let heads = HeadTotals { peer_excess, ..node_state.shards().heads(head_limits) };
+        match self.throttle.admit(Instant::now(), bytes, own, heads, *head_limits) {
+            ThrottleDecision::Now => self.propose(payload, reply),
+            ThrottleDecision::After(wait) => {
+                drop(self.myself.cast_after(wait, ReplicaMessage::DelayedAppend { payload, reply }));
                 Ok(())
             }
-            Admission::Refused => {
+            ThrottleDecision::Refused => {
                 reply.send(AppendOutcome::Busy);
                 Ok(())
             }
@@ -418,7 +418,7 @@ impl ReplicaState {
     }
 
     fn propose(&mut self, payload: Bytes, reply: AppendReply) -> Result<(), ActorError> {
-        let (Some(core), Some(machine)) = (&self.core, &self.machine) else {
+        let (Some(core), Some(state_machine)) = (&self.core, &self.state_machine) else {
             reply.send(AppendOutcome::NotLeader(None));
             return Ok(());
         };
@@ -426,33 +426,33 @@ impl ReplicaState {
             reply.send(AppendOutcome::NotLeader(self.leader()));
             return Ok(());
         }
-        if let Err(error) = machine.check_proposal(&payload) {
+        if let Err(error) = state_machine.check_proposal(&payload) {
             // `Busy` means that the entry is in no log. A retry can succeed once the leader runs a newer build.
             tracing::warn!(name: "proposal_rejected", shard = %self.arguments.group.shard, %error, "rejected a proposal");
             reply.send(AppendOutcome::Busy);
             return Ok(());
         }
-        let full = self.ingests() && self.arguments.board.disk().check_space().is_err();
+        let full = self.ingests() && self.arguments.node_state.disk().check_space().is_err();
         if full || self.proposals.len() >= limits::PROPOSALS_WAITING_MAX {
             reply.send(AppendOutcome::Busy);
             return Ok(());
         }
         if self.ingests() {
-            self.arguments.transfers.stores();
+            self.arguments.transfers.record_ingest();
         }
-        let payload = machine.stamp(payload, self.arguments.now());
-        let ticket = self.ticket();
+        let payload = state_machine.stamp(payload, self.arguments.now());
+        let ticket = self.next_ticket();
         self.proposals.insert(ticket, (reply, Instant::now()));
         self.advance(Event::Propose { ticket, payload })
     }
 
-    fn read(&mut self, linearizable: bool, reply: RpcReplyPort<Result<View, ReadRefusal>>) -> Result<(), ActorError> {
-        let (Some(core), Some(machine)) = (&self.core, &self.machine) else {
+    fn read(&mut self, linearizable: bool, reply: RpcReplyPort<Result<ShardView, ReadRefusal>>) -> Result<(), ActorError> {
+        let (Some(core), Some(state_machine)) = (&self.core, &self.state_machine) else {
             let _ = reply.send(Err(ReadRefusal::Recovering));
             return Ok(());
         };
         if !linearizable {
-            let _ = reply.send(machine.view().ok_or(ReadRefusal::NoRecords));
+            let _ = reply.send(state_machine.view().ok_or(ReadRefusal::NoRecords));
             return Ok(());
         }
         if core.role() != Role::Leader {
@@ -460,44 +460,44 @@ impl ReplicaState {
             return Ok(());
         }
         if millpond::mutant!(ReadWithoutIndex) {
-            let _ = reply.send(machine.view().ok_or(ReadRefusal::NoRecords));
+            let _ = reply.send(state_machine.view().ok_or(ReadRefusal::NoRecords));
             return Ok(());
         }
         if self.reads.len() >= limits::READS_WAITING_MAX {
             let _ = reply.send(Err(ReadRefusal::Busy));
             return Ok(());
         }
-        let ticket = self.ticket();
+        let ticket = self.next_ticket();
         self.reads.insert(ticket, reply);
         self.advance(Event::Read { ticket })
     }
 
-    fn is_behind(&self) -> bool {
+    fn is_wal_stalled(&self) -> bool {
         self.unpersisted.values().sum::<u64>() > limits::UNCOMMITTED_BYTES_MAX
     }
 
     /// Transfers leadership to the replica on `node` if it is a caught-up voter. Writes would stall during a transfer to any other.
-    fn transfer(&mut self, node: NodeId) -> Result<(), ActorError> {
+    fn transfer_leadership(&mut self, node: NodeId) -> Result<(), ActorError> {
         let Some(core) = &self.core else { return Ok(()) };
         let caught_up = self.caught_up();
         let fit =
-            |peer: &&PeerStatus| self.home(peer.id) == Some(node) && !peer.learner && caught_up.contains(&peer.id);
+            |peer: &&PeerStatus| self.node_of(peer.id) == Some(node) && !peer.learner && caught_up.contains(&peer.id);
         let to = core.peers().iter().find(fit).map(|peer| peer.id);
         to.map_or(Ok(()), |to| self.advance(Event::Transfer { to }))
     }
 
-    fn ticket(&mut self) -> u64 {
+    fn next_ticket(&mut self) -> u64 {
         self.tickets += 1;
         self.tickets
     }
 
     fn leader(&self) -> Option<NodeId> {
-        self.home(self.core.as_ref()?.leader()?)
+        self.node_of(self.core.as_ref()?.leader()?)
     }
 }
 
 /// Returns true if the group has never had a leader.
-fn is_untouched(core: &Core) -> bool {
+fn never_had_leader(core: &Core) -> bool {
     core.last_index() == Index(0) && core.leader().is_none()
 }
 

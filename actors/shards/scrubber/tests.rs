@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use millpond::cluster::{Cluster, Command, Member, cluster_id};
-use millpond::id::{ReplicaId, StoreId};
+use millpond::cluster::{ClusterState, ClusterCommand, ClusterMember, cluster_id};
+use millpond::id::{ReplicaId, DataDirId};
 use millpond::placement::plan_initial;
 use millpond::storage::disk::OpenMode;
 use millpond::storage::segment::{self, SegmentWriter};
@@ -12,26 +12,26 @@ use tokio::time::timeout;
 
 use super::*;
 use crate::shards::copies::fetcher::fetcher_spec;
-use crate::shards::copies::tests::{Node, SHARD, SOURCE, TARGET, pair_of, store, store_as, whole};
-use crate::supervision::Restart;
+use crate::shards::copies::tests::{Node, SHARD, SOURCE, TARGET, pair_of, write_snapshot, write_snapshot_with_digest, verified_snapshot_index};
+use crate::supervision::RestartPolicy;
 
 /// A stub replica that records the messages it receives.
-struct Stand;
+struct StubReplica;
 
-impl Actor for Stand {
+impl Actor for StubReplica {
     type Message = ReplicaMessage;
-    type Arguments = Site;
-    type State = Site;
+    type Arguments = NodeContext;
+    type State = NodeContext;
 
-    async fn pre_start(&self, _: &Own<ReplicaMessage>, site: Site) -> Result<Site, ActorError> {
-        Ok(site)
+    async fn pre_start(&self, _: &SelfRef<ReplicaMessage>, context: NodeContext) -> Result<NodeContext, ActorError> {
+        Ok(context)
     }
 
     async fn handle(
         &self,
-        myself: &Own<ReplicaMessage>,
+        myself: &SelfRef<ReplicaMessage>,
         message: ReplicaMessage,
-        _: &mut Site,
+        _: &mut NodeContext,
     ) -> Result<(), ActorError> {
         if let ReplicaMessage::Repaired(segments) = &message {
             myself.detail("serves", segments.iter().map(|segment| segment.meta().bytes).sum::<u64>());
@@ -44,44 +44,44 @@ impl Actor for Stand {
     }
 }
 
-fn actors(site: &Site) -> Vec<ChildSpec> {
-    let (replica, here) = (site.board.shards().replica(SHARD).unwrap(), site.clone());
-    let stand = ChildSpec::new(&replica, Restart::ISOLATED, move || (Stand, here.clone()));
-    let folder = Folder::default();
-    vec![stand, scrubber_spec(site, SHARD, &folder), fetcher_spec(site, SHARD, &folder)]
+fn actors(context: &NodeContext) -> Vec<ChildSpec> {
+    let (replica, here) = (context.state.shards().replica(SHARD).unwrap(), context.clone());
+    let stub = ChildSpec::new(&replica, RestartPolicy::ISOLATED, move || (StubReplica, here.clone()));
+    let dir = GroupDir::default();
+    vec![stub, scrubber_spec(context, SHARD, &dir), fetcher_spec(context, SHARD, &dir)]
 }
 
 /// Returns two nodes whose cluster state places every shard on both.
 async fn pair() -> (Node, Node) {
     let (source, target) = pair_of(actors).await;
     let member =
-        |node: NodeId| (node, Member::new(StoreId(u128::from(node.0) + 9), format!("host-{node}:1"), String::new()));
-    let members: BTreeMap<NodeId, Member> = [SOURCE, TARGET].map(member).into();
+        |node: NodeId| (node, ClusterMember::new(DataDirId(u128::from(node.0) + 9), format!("host-{node}:1"), String::new()));
+    let members: BTreeMap<NodeId, ClusterMember> = [SOURCE, TARGET].map(member).into();
     let cluster = cluster_id(&members.iter().map(|(node, member)| (*node, member.store)).collect());
-    let mut state = Cluster::default();
-    let form = Command::Form { cluster, members, highest_replica: ReplicaId(2) };
+    let mut state = ClusterState::default();
+    let form = ClusterCommand::Form { cluster, members, highest_replica: ReplicaId(2) };
     state.apply(Index(1), &form.encode()).unwrap();
     let map = plan_initial(&[SOURCE, TARGET].into(), 4, 2, &mut state.replica_ids());
-    state.apply(Index(2), &Command::PlaceShards { map }.encode()).unwrap();
-    assert_eq!(state.homes(SHARD).len(), 2);
+    state.apply(Index(2), &ClusterCommand::PlaceShards { map }.encode()).unwrap();
+    assert_eq!(state.replica_locations(SHARD).len(), 2);
     for node in [&source, &target] {
-        node.site.board.cluster().replace(Arc::new(state.clone()));
+        node.context.state.cluster().replace(Arc::new(state.clone()));
     }
     (source, target)
 }
 
 fn path_of(meta: &SegmentMeta) -> String {
-    format!("{}/{}", segment::folder(SHARD), meta.name())
+    format!("{}/{}", segment::shard_dir(SHARD), meta.name())
 }
 
 fn metric(node: &Node, name: &str) -> u64 {
-    let text = node.site.metrics.encode().unwrap();
+    let text = node.context.metrics.encode().unwrap();
     let value = text.lines().find_map(|line| line.strip_prefix(&format!("millpond_{name} ")));
     value.map_or(0, |value| value.parse().unwrap())
 }
 
 /// Waits in paused time until a metric has a value.
-async fn until(node: &Node, name: &str, value: u64) {
+async fn wait_for_metric(node: &Node, name: &str, value: u64) {
     let reached = async {
         while metric(node, name) < value {
             sleep(Duration::from_millis(10)).await;
@@ -92,7 +92,7 @@ async fn until(node: &Node, name: &str, value: u64) {
 }
 
 fn detail(node: &Node, actor: &str, name: &str) -> Option<String> {
-    let mut waiting = node.site.tree.report().actors;
+    let mut waiting = node.context.tree.report().actors;
     while let Some(mut report) = waiting.pop() {
         if report.name == actor {
             return report.details.remove(name);
@@ -105,7 +105,7 @@ fn detail(node: &Node, actor: &str, name: &str) -> Option<String> {
 const REPAIRED: &str = "repairs_total{outcome=\"repaired\"}";
 const FAILED: &str = "repairs_total{outcome=\"failed\"}";
 
-fn cut(node: &Node, path: &str, len: u64) {
+fn truncate(node: &Node, path: &str, len: u64) {
     node.disk.open(path, OpenMode::ReadWrite).unwrap().set_len(len).unwrap();
 }
 
@@ -113,26 +113,26 @@ fn cut(node: &Node, path: &str, len: u64) {
 async fn a_round_repairs_a_flipped_bit_a_truncated_file_and_a_missing_file() {
     let (source, target) = pair().await;
     let sizes = [70_000, 600_000, 3 << 20, 5_000];
-    store(&source.disk, 40, &sizes);
-    let own = store(&target.disk, 40, &sizes);
+    write_snapshot(&source.disk, 40, &sizes);
+    let own = write_snapshot(&target.disk, 40, &sizes);
     assert!(target.disk.flip_bit(&path_of(&own[0]), 900, 3));
-    cut(&target, &path_of(&own[1]), 40_000);
+    truncate(&target, &path_of(&own[1]), 40_000);
     target.disk.remove(&path_of(&own[3])).unwrap();
-    until(&target, REPAIRED, 3).await;
+    wait_for_metric(&target, REPAIRED, 3).await;
     assert_eq!(metric(&target, "scrub_damaged_total"), 3);
     target.disk.crash();
-    assert_eq!(whole(&target.disk), Some(Index(40)));
+    assert_eq!(verified_snapshot_index(&target.disk), Some(Index(40)));
     assert!(detail(&target, "shard-2/replica", "serves").is_some());
     assert!(detail(&target, "shard-2/scrubber", "repair").unwrap().contains("is repaired"));
-    assert_eq!(target.disk.paths(copy::PART), Vec::<String>::new());
+    assert_eq!(target.disk.paths(snapshot_transfer::PART_SUFFIX), Vec::<String>::new());
     assert_eq!(metric(&source, "scrub_damaged_total"), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_damaged_segment_is_replaced_by_a_peers_compacted_segment() {
     let (source, target) = pair().await;
-    let parts = store(&source.disk, 40, &[1_000, 90_000]);
-    let own = store(&target.disk, 40, &[1_000, 90_000, 2_000]);
+    let parts = write_snapshot(&source.disk, 40, &[1_000, 90_000]);
+    let own = write_snapshot(&target.disk, 40, &[1_000, 90_000, 2_000]);
     let mut writer = SegmentWriter::create(&source.disk, SHARD, Offset(0)).unwrap();
     for part in &parts {
         let segment = Segment::open(&source.disk, SHARD, part).unwrap();
@@ -143,9 +143,9 @@ async fn a_damaged_segment_is_replaced_by_a_peers_compacted_segment() {
     stored.snapshot.segments = vec![merged];
     snapshot::write(&source.disk, &stored.snapshot, &stored.conf).unwrap();
     assert!(target.disk.flip_bit(&path_of(&own[1]), 900, 3));
-    until(&target, REPAIRED, 1).await;
+    wait_for_metric(&target, REPAIRED, 1).await;
     target.disk.crash();
-    assert_eq!(whole(&target.disk), Some(Index(40)));
+    assert_eq!(verified_snapshot_index(&target.disk), Some(Index(40)));
     let named = snapshot::latest(&target.disk, SHARD).unwrap().newest.unwrap().snapshot.segments;
     assert_eq!(named, [merged, own[2]]);
     assert_eq!(detail(&target, "shard-2/replica", "serves"), Some(merged.bytes.to_string()));
@@ -154,14 +154,14 @@ async fn a_damaged_segment_is_replaced_by_a_peers_compacted_segment() {
 #[tokio::test(start_paused = true)]
 async fn a_replacement_with_different_bytes_is_listed_in_the_snapshot_and_served() {
     let (source, target) = pair().await;
-    let theirs = store(&source.disk, 40, &[1_000, 90_000]);
-    let own = store(&target.disk, 40, &[1_000, 80_000]);
+    let theirs = write_snapshot(&source.disk, 40, &[1_000, 90_000]);
+    let own = write_snapshot(&target.disk, 40, &[1_000, 80_000]);
     assert!(target.disk.flip_bit(&path_of(&own[1]), 900, 3));
-    until(&target, REPAIRED, 1).await;
+    wait_for_metric(&target, REPAIRED, 1).await;
     target.disk.crash();
     let named = snapshot::latest(&target.disk, SHARD).unwrap().newest.unwrap().snapshot.segments;
     assert_eq!((named[0], named[1]), (own[0], theirs[1]));
-    assert_eq!(whole(&target.disk), Some(Index(40)));
+    assert_eq!(verified_snapshot_index(&target.disk), Some(Index(40)));
     assert_eq!(detail(&target, "shard-2/replica", "serves"), Some(theirs[1].bytes.to_string()));
     assert_eq!(metric(&target, "divergence_total"), 0, "the records are the same");
 }
@@ -169,39 +169,39 @@ async fn a_replacement_with_different_bytes_is_listed_in_the_snapshot_and_served
 #[tokio::test(start_paused = true)]
 async fn damage_reported_by_reads_is_repaired_immediately_and_once() {
     let (source, target) = pair().await;
-    store(&source.disk, 40, &[5_000]);
-    let own = store(&target.disk, 40, &[5_000]);
-    until(&source, "scrub_bytes_total", metric(&source, "scrub_bytes_total")).await;
+    write_snapshot(&source.disk, 40, &[5_000]);
+    let own = write_snapshot(&target.disk, 40, &[5_000]);
+    wait_for_metric(&source, "scrub_bytes_total", metric(&source, "scrub_bytes_total")).await;
     sleep(limits::SCRUB_PAUSE / 2).await;
     assert!(target.disk.flip_bit(&path_of(&own[0]), 900, 3));
     let began = Instant::now();
-    let scrubber = scrubber_seat(&target.site, SHARD);
+    let scrubber = scrubber_address(&target.context, SHARD);
     for _ in 0..100 {
-        scrubber.cast(ScrubberMessage::Look(Suspect::Segment(own[0].from))).unwrap();
+        scrubber.cast(ScrubberMessage::Check(SuspectFile::Segment(own[0].from))).unwrap();
     }
-    until(&target, REPAIRED, 1).await;
+    wait_for_metric(&target, REPAIRED, 1).await;
     assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
     assert_eq!(metric(&target, "scrub_damaged_total"), 1);
-    assert_eq!(whole(&target.disk), Some(Index(40)));
+    assert_eq!(verified_snapshot_index(&target.disk), Some(Index(40)));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_repair_is_retried_until_a_peer_has_an_intact_file() {
     let (source, target) = pair().await;
-    let theirs = store(&source.disk, 40, &[5_000]);
-    let own = store(&target.disk, 40, &[5_000]);
+    let theirs = write_snapshot(&source.disk, 40, &[5_000]);
+    let own = write_snapshot(&target.disk, 40, &[5_000]);
     for (node, meta) in [(&source, &theirs[0]), (&target, &own[0])] {
         assert!(node.disk.flip_bit(&path_of(meta), 900, 3));
     }
-    until(&target, FAILED, 1).await;
+    wait_for_metric(&target, FAILED, 1).await;
     assert!(detail(&target, "shard-2/scrubber", "repair").unwrap().contains("does not match its manifest"));
     assert!(source.disk.flip_bit(&path_of(&theirs[0]), 900, 3));
-    until(&target, REPAIRED, 1).await;
+    wait_for_metric(&target, REPAIRED, 1).await;
     assert_eq!(metric(&target, "scrub_damaged_total"), 1, "the same damage is counted once");
-    assert_eq!(whole(&target.disk), Some(Index(40)));
+    assert_eq!(verified_snapshot_index(&target.disk), Some(Index(40)));
 }
 
-fn spoil_snapshot(node: &Node, index: u64) {
+fn corrupt_snapshot(node: &Node, index: u64) {
     let file = node.disk.open(&snapshot::path(SHARD, Index(index)), OpenMode::ReadWrite).unwrap();
     file.write_at(0, &[&[0; 8_192]]).unwrap();
     file.sync().unwrap();
@@ -210,12 +210,12 @@ fn spoil_snapshot(node: &Node, index: u64) {
 #[tokio::test(start_paused = true)]
 async fn a_damaged_snapshot_is_replaced_by_the_same_one_of_a_peer() {
     let (source, target) = pair().await;
-    store(&source.disk, 40, &[1_000, 9_000]);
-    let own = store(&target.disk, 40, &[1_000, 8_000]);
-    spoil_snapshot(&target, 40);
-    until(&target, REPAIRED, 1).await;
+    write_snapshot(&source.disk, 40, &[1_000, 9_000]);
+    let own = write_snapshot(&target.disk, 40, &[1_000, 8_000]);
+    corrupt_snapshot(&target, 40);
+    wait_for_metric(&target, REPAIRED, 1).await;
     target.disk.crash();
-    assert_eq!(whole(&target.disk), Some(Index(40)));
+    assert_eq!(verified_snapshot_index(&target.disk), Some(Index(40)));
     let named = snapshot::latest(&target.disk, SHARD).unwrap().newest.unwrap().snapshot.segments;
     assert_eq!(named, own, "local segments with different bytes are kept");
     assert_eq!(detail(&target, "shard-2/replica", "serves"), Some("from a repaired snapshot".to_owned()));
@@ -224,35 +224,35 @@ async fn a_damaged_snapshot_is_replaced_by_the_same_one_of_a_peer() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_writes_a_new_snapshot_if_no_peer_has_the_damaged_one() {
     let (source, target) = pair().await;
-    store(&source.disk, 30, &[1_000]);
-    store(&target.disk, 40, &[1_000, 8_000]);
-    spoil_snapshot(&target, 40);
-    target.site.board.shards().watch(SHARD).unwrap().send_modify(|seat| {
-        (seat.standing.role, seat.standing.phase) = (Role::Leader, Phase::Serving);
-        seat.standing.applied = Index(44);
+    write_snapshot(&source.disk, 30, &[1_000]);
+    write_snapshot(&target.disk, 40, &[1_000, 8_000]);
+    corrupt_snapshot(&target, 40);
+    target.context.state.shards().watch(SHARD).unwrap().send_modify(|status| {
+        (status.report.role, status.report.phase) = (Role::Leader, LocalReplicaPhase::Serving);
+        status.report.applied = Index(44);
     });
-    until(&target, "repairs_total{outcome=\"renewed\"}", 1).await;
+    wait_for_metric(&target, "repairs_total{outcome=\"renewed\"}", 1).await;
     assert_eq!(detail(&target, "shard-2/replica", "serves"), Some("sealed".to_owned()));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_cannot_start_fetches_a_newer_snapshot() {
     let (source, target) = pair().await;
-    store(&source.disk, 50, &[1_000, 9_000, 70_000]);
-    store(&target.disk, 40, &[1_000, 9_000]);
-    spoil_snapshot(&target, 40);
-    until(&target, REPAIRED, 1).await;
+    write_snapshot(&source.disk, 50, &[1_000, 9_000, 70_000]);
+    write_snapshot(&target.disk, 40, &[1_000, 9_000]);
+    corrupt_snapshot(&target, 40);
+    wait_for_metric(&target, REPAIRED, 1).await;
     target.disk.crash();
-    assert_eq!(whole(&target.disk), Some(Index(50)));
+    assert_eq!(verified_snapshot_index(&target.disk), Some(Index(50)));
     assert_eq!(detail(&target, "shard-2/replica", "serves"), Some("from a repaired snapshot".to_owned()));
 }
 
 #[tokio::test(start_paused = true)]
 async fn diverging_records_are_reported_once() {
     let (source, target) = pair().await;
-    store_as(&source.disk, 40, &[1_000, 9_000], 7);
-    store(&target.disk, 40, &[1_000, 9_000, 500]);
-    until(&target, "divergence_total", 2).await;
+    write_snapshot_with_digest(&source.disk, 40, &[1_000, 9_000], 7);
+    write_snapshot(&target.disk, 40, &[1_000, 9_000, 500]);
+    wait_for_metric(&target, "divergence_total", 2).await;
     sleep(3 * limits::SCRUB_PAUSE).await;
     assert_eq!(metric(&target, "divergence_total"), 2);
     assert!(detail(&target, "shard-2/scrubber", "diverges").unwrap().contains("from node 1"));
@@ -262,12 +262,12 @@ async fn diverging_records_are_reported_once() {
 #[tokio::test(start_paused = true)]
 async fn rounds_repeat_and_respect_the_rate_limit() {
     let (_source, target) = pair().await;
-    store(&target.disk, 40, &[9 << 20, 9 << 20, 9 << 20]);
+    write_snapshot(&target.disk, 40, &[9 << 20, 9 << 20, 9 << 20]);
     let bytes = target.disk.used_bytes();
     let began = Instant::now();
-    until(&target, "scrub_bytes_total", bytes).await;
+    wait_for_metric(&target, "scrub_bytes_total", bytes).await;
     let least = Duration::from_millis((bytes - (2 << 20)) * 1_000 / limits::SCRUB_BYTES_PER_SECOND);
     assert!(began.elapsed() >= least, "{:?} for {bytes} bytes", began.elapsed());
-    until(&target, "scrub_bytes_total", 2 * bytes).await;
+    wait_for_metric(&target, "scrub_bytes_total", 2 * bytes).await;
     assert!(began.elapsed() >= limits::SCRUB_PAUSE);
 }

@@ -34,7 +34,7 @@ static CLOCK_CALLS: AtomicU64 = AtomicU64::new(0);
 
 /// Number of calls to the overridden functions since [`freeze`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Calls {
+pub struct CallCounts {
     /// Calls of `getrandom`.
     pub random: u64,
     /// Calls of `clock_gettime` for a frozen clock.
@@ -58,13 +58,13 @@ pub fn set_now(nanoseconds: u64) {
 }
 
 /// Returns the number of calls to the overridden functions since [`freeze`].
-pub fn calls() -> Calls {
-    Calls { random: RANDOM_CALLS.load(Ordering::SeqCst), clock: CLOCK_CALLS.load(Ordering::SeqCst) }
+pub fn calls() -> CallCounts {
+    CallCounts { random: RANDOM_CALLS.load(Ordering::SeqCst), clock: CLOCK_CALLS.load(Ordering::SeqCst) }
 }
 
 /// Returns true if the process is frozen and the standard library sees the frozen clocks. This detects a linker that dropped the overrides.
 /// The clock reads of this check are not counted.
-pub fn takes_effect() -> bool {
+pub fn is_active() -> bool {
     let counted = calls();
     let now = NOW.load(Ordering::SeqCst);
     let still = Instant::now() == Instant::now();
@@ -74,7 +74,7 @@ pub fn takes_effect() -> bool {
 }
 
 /// Returns the next eight random bytes (splitmix64).
-fn draw() -> [u8; 8] {
+fn next_random_bytes() -> [u8; 8] {
     let mut mixed = RANDOM.fetch_add(GAMMA, Ordering::SeqCst).wrapping_add(GAMMA);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -95,7 +95,7 @@ pub unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, flags: c_
     RANDOM_CALLS.fetch_add(1, Ordering::SeqCst);
     let mut filled = 0;
     while filled < length {
-        let bytes = draw();
+        let bytes = next_random_bytes();
         let part = bytes.len().min(length - filled);
         // SAFETY: `filled` is below `length`, so this stays within the buffer.
         let to = unsafe { buffer.cast::<u8>().add(filled) };
@@ -112,7 +112,7 @@ pub unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, flags: c_
 /// `time` must be valid for writes of a `timespec`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> c_int {
-    let stands = matches!(
+    let is_freezable = matches!(
         clock,
         libc::CLOCK_REALTIME
             | libc::CLOCK_REALTIME_COARSE
@@ -122,7 +122,7 @@ pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::
             | libc::CLOCK_BOOTTIME
             | libc::CLOCK_TAI
     );
-    if !stands || !FROZEN.load(Ordering::SeqCst) {
+    if !is_freezable || !FROZEN.load(Ordering::SeqCst) {
         // SAFETY: the system call has the same contract as this function, which the caller upholds.
         let outcome = unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) };
         return outcome as c_int;

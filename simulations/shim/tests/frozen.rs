@@ -62,12 +62,12 @@ fn an_unfrozen_process_uses_real_clocks_and_randomness() {
 #[test]
 fn only_the_simulations_crate_links_the_shim() {
     let lock = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../Cargo.lock")).unwrap();
-    let who_needs = |name: &str| -> Vec<String> {
+    let dependents_of = |name: &str| -> Vec<String> {
         let packages = lock.split("[[package]]").filter(|package| package.contains(&format!("\n \"{name}\",")));
         let named = packages.map(|package| package.split('"').nth(1).unwrap().to_owned());
         named.collect()
     };
-    assert_eq!(who_needs("millpond-shim"), ["millpond-simulations"]);
-    assert!(who_needs("millpond-simulations").is_empty());
-    assert!(who_needs("millpond-core").contains(&"millpond".to_owned()), "unexpected Cargo.lock format");
+    assert_eq!(dependents_of("millpond-shim"), ["millpond-simulations"]);
+    assert!(dependents_of("millpond-simulations").is_empty());
+    assert!(dependents_of("millpond-core").contains(&"millpond".to_owned()), "unexpected Cargo.lock format");
 }

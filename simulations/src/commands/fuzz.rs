@@ -12,24 +12,24 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::Args as ClapArgs;
-use millpond_simulations::fuzz::{Finding, Fuzzer, THREAD, Target, Tried};
+use millpond_simulations::fuzz::{Finding, Fuzzer, THREAD, FuzzTarget, InputResult};
 
-use report::Report;
+use report::FuzzReport;
 
 mod report;
 
 /// The stack size of a node's threads.
 const STACK_BYTES: usize = 2 << 20;
 /// Number of inputs between checks of CPU time and memory.
-const LOOK_EVERY: u64 = 64;
+const CHECK_EVERY: u64 = 64;
 /// Interval between progress lines.
-const TELL_EVERY: Duration = Duration::from_secs(60);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 /// Peak memory limit. Far above what one input needs, but far below what a corrupted length field could allocate.
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
 /// Number of reruns before a slow input is reported, because the host may have been busy.
-const AGAIN: u32 = 3;
+const SLOW_INPUT_RERUNS: u32 = 3;
 /// Wall time after which a running input is reported as stuck.
-const STUCK: Duration = Duration::from_secs(120);
+const STUCK_AFTER: Duration = Duration::from_secs(120);
 
 /// Fuzz a target with generated inputs; input N of a target is the same in every run
 #[derive(ClapArgs, Debug)]
@@ -56,12 +56,12 @@ Exit codes: 0 no findings, 1 at least one finding, 2 usage error."#)]
 pub(crate) struct Args {
     /// The target to fuzz
     #[arg(long, value_name = "NAME", value_parser = target)]
-    target: Target,
+    target: FuzzTarget,
     /// Input numbers to run: `A..B` (B is excluded) or a single number
     #[arg(long, value_name = "A..B", value_parser = super::seeds)]
     seeds: Option<Range<u64>>,
     /// Run inputs starting at `--from` until this much CPU time is used
-    #[arg(long, value_name = "DURATION", value_parser = millpond_actors::moment::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = millpond_actors::timestamp::parse_duration)]
     cpu_time: Option<Duration>,
     /// The first input number, with --cpu-time
     #[arg(long, value_name = "N", default_value_t = 0, conflicts_with = "seeds")]
@@ -73,20 +73,20 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value_t = 10)]
     findings: usize,
     #[command(flatten)]
-    folder: super::FolderArgs,
+    dir: super::OutputDirArgs,
 }
 
-fn target(name: &str) -> Result<Target, String> {
-    let names = || Target::ALL.map(Target::name).join(", ");
-    Target::of(name).ok_or_else(|| format!("unknown target {name:?}; the targets are {}", names()))
+fn target(name: &str) -> Result<FuzzTarget, String> {
+    let names = || FuzzTarget::ALL.map(FuzzTarget::name).join(", ");
+    FuzzTarget::from_name(name).ok_or_else(|| format!("unknown target {name:?}; the targets are {}", names()))
 }
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let corpus = args.corpus.as_deref().map_or(Ok(Vec::new()), read_corpus)?;
-    fs::create_dir_all(&args.folder.out).with_context(|| format!("creating {}", args.folder.out.display()))?;
+    fs::create_dir_all(&args.dir.out).with_context(|| format!("creating {}", args.dir.out.display()))?;
     let running = Arc::new(AtomicU64::new(0));
     let fuzzer = Fuzzer::new(args.target, corpus);
-    let run = Run::new(args, fuzzer, Arc::clone(&running))?;
+    let run = FuzzRun::new(args, fuzzer, Arc::clone(&running))?;
     let fuzzing = thread::Builder::new().name(THREAD.to_owned()).stack_size(STACK_BYTES).spawn(|| run.all())?;
     watch(&running, || fuzzing.is_finished());
     let report = fuzzing.join().map_err(|_| anyhow!("the fuzz harness panicked"))??;
@@ -94,9 +94,9 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     Ok(if report.findings == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn read_corpus(folder: &Path) -> Result<Vec<Vec<u8>>> {
+fn read_corpus(dir: &Path) -> Result<Vec<Vec<u8>>> {
     let mut paths = Vec::new();
-    for entry in fs::read_dir(folder).with_context(|| format!("reading {}", folder.display()))? {
+    for entry in fs::read_dir(dir).with_context(|| format!("reading {}", dir.display()))? {
         paths.push(entry?.path());
     }
     paths.sort();
@@ -112,107 +112,107 @@ fn watch(running: &AtomicU64, is_finished: impl Fn() -> bool) {
         let number = running.load(Ordering::Relaxed);
         if number != last.0 {
             last = (number, Instant::now(), false);
-        } else if last.1.elapsed() > STUCK && !last.2 {
-            tell!("STUCK: input {number} has been running for {} s\n", STUCK.as_secs());
+        } else if last.1.elapsed() > STUCK_AFTER && !last.2 {
+            tell!("STUCK: input {number} has been running for {} s\n", STUCK_AFTER.as_secs());
             last.2 = true;
         }
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Much {
+struct FuzzLimits {
     from: u64,
     to: u64,
     cpu_time: Duration,
 }
 
-impl Much {
+impl FuzzLimits {
     fn of(args: &Args) -> Self {
         let numbers = args.seeds.clone().unwrap_or(args.from..u64::MAX);
         Self { from: numbers.start, to: numbers.end, cpu_time: args.cpu_time.unwrap_or(Duration::MAX) }
     }
 }
 
-struct Run {
-    target: Target,
-    much: Much,
+struct FuzzRun {
+    target: FuzzTarget,
+    limits: FuzzLimits,
     fuzzer: Fuzzer,
     out: PathBuf,
     findings_max: usize,
     /// The number of the current input.
     running: Arc<AtomicU64>,
     /// A file with the same number, which identifies the input if the process is killed.
-    now: File,
-    report: Report,
+    current_input_file: File,
+    report: FuzzReport,
 }
 
-impl Run {
+impl FuzzRun {
     fn new(args: &Args, fuzzer: Fuzzer, running: Arc<AtomicU64>) -> Result<Self> {
-        let (target, much, out, findings_max) = (args.target, Much::of(args), args.folder.out.clone(), args.findings);
+        let (target, limits, out, findings_max) = (args.target, FuzzLimits::of(args), args.dir.out.clone(), args.findings);
         let now = out.join(format!("fuzz-{}.now", target.name()));
-        let now = File::create(&now).with_context(|| format!("creating {}", now.display()))?;
-        Ok(Self { target, much, fuzzer, out, findings_max, running, now, report: Report::new(target) })
+        let current_input_file = File::create(&now).with_context(|| format!("creating {}", now.display()))?;
+        Ok(Self { target, limits, fuzzer, out, findings_max, running, current_input_file, report: FuzzReport::new(target) })
     }
 
-    fn all(mut self) -> Result<Report> {
-        let (began, mut told) = (Instant::now(), Instant::now());
+    fn all(mut self) -> Result<FuzzReport> {
+        let (began, mut last_progress) = (Instant::now(), Instant::now());
         let from = cpu_time()?;
-        for number in self.much.from..self.much.to {
+        for number in self.limits.from..self.limits.to {
             self.one(number)?;
             if self.report.findings >= self.findings_max {
                 break;
             }
-            if number.is_multiple_of(LOOK_EVERY) {
-                self.report.took(cpu_time()?.saturating_sub(from), began.elapsed(), peak_bytes()?);
+            if number.is_multiple_of(CHECK_EVERY) {
+                self.report.set_usage(cpu_time()?.saturating_sub(from), began.elapsed(), peak_bytes()?);
                 if self.report.peak_bytes > MEMORY_BYTES_MAX {
                     let what =
                         format!("peak memory reached {} bytes on this input or shortly before", self.report.peak_bytes);
-                    self.found(number, &Finding { what, input: String::new(), bytes: Vec::new() })?;
+                    self.report_finding(number, &Finding { what, input: String::new(), bytes: Vec::new() })?;
                     break;
                 }
-                if self.report.cpu >= self.much.cpu_time {
+                if self.report.cpu >= self.limits.cpu_time {
                     break;
                 }
-                if told.elapsed() > TELL_EVERY {
-                    told = Instant::now();
+                if last_progress.elapsed() > PROGRESS_INTERVAL {
+                    last_progress = Instant::now();
                     tell!("{}\n", self.report.line());
                 }
             }
         }
-        self.report.took(cpu_time()?.saturating_sub(from), began.elapsed(), peak_bytes()?);
+        self.report.set_usage(cpu_time()?.saturating_sub(from), began.elapsed(), peak_bytes()?);
         Ok(self.report)
     }
 
     fn one(&mut self, number: u64) -> Result<()> {
         self.running.store(number, Ordering::Relaxed);
-        self.now.write_all_at(format!("{number:<20}\n").as_bytes(), 0)?;
+        self.current_input_file.write_all_at(format!("{number:<20}\n").as_bytes(), 0)?;
         let began = Instant::now();
         let tried = match self.fuzzer.run(number) {
             Ok(tried) => tried,
             Err(finding) => {
                 self.report.failed(number);
-                return self.found(number, &finding);
+                return self.report_finding(number, &finding);
             }
         };
         let wall = began.elapsed();
         let most = self.target.time_max(tried.input.len());
         self.report.add(number, &tried, wall);
         if wall > most {
-            let least = self.again(number, &tried, most)?;
-            self.report.slow(number, least);
+            let least = self.min_cpu_time(number, &tried, most)?;
+            self.report.record_duration(number, least);
             if least > most {
                 let (bytes, least, most) = (tried.input.len(), least.as_millis(), most.as_millis());
                 let what = format!("{bytes} bytes took {least} ms of CPU time, but the limit is {most} ms");
-                self.found(number, &tried.finding(&what))?;
+                self.report_finding(number, &tried.finding(&what))?;
             }
         }
         Ok(())
     }
 
     /// Reruns an input that exceeded the limit in wall time, and returns its lowest CPU time.
-    fn again(&mut self, number: u64, tried: &Tried, most: Duration) -> Result<Duration> {
+    fn min_cpu_time(&mut self, number: u64, tried: &InputResult, most: Duration) -> Result<Duration> {
         let mut least = Duration::MAX;
-        for _ in 0..AGAIN {
+        for _ in 0..SLOW_INPUT_RERUNS {
             let began = cpu_time()?;
             let again = self
                 .fuzzer
@@ -227,7 +227,7 @@ impl Run {
         Ok(least)
     }
 
-    fn found(&mut self, number: u64, finding: &Finding) -> Result<()> {
+    fn report_finding(&mut self, number: u64, finding: &Finding) -> Result<()> {
         self.report.findings += 1;
         let path = self.out.join(format!("fuzz-{}-{number}.input", self.target.name()));
         fs::write(&path, &finding.bytes).with_context(|| format!("writing {}", path.display()))?;

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::Args as ClapArgs;
-use millpond_simulations::naive::check::{self, Report};
-use millpond_simulations::naive::draw;
+use millpond_simulations::reference::check::{self, ComparisonReport};
+use millpond_simulations::reference::generate;
 
 /// Compare the query engine with a reference evaluator, on random records and queries
 #[derive(ClapArgs, Debug)]
@@ -34,7 +34,7 @@ pub(crate) struct Args {
 #[cfg(debug_assertions)]
 fn mutants(args: &Args) -> Result<ExitCode> {
     let mut all = true;
-    for name in millpond::mutant::OF_QUERIES {
+    for name in millpond::mutant::QUERY_MUTANTS {
         millpond::mutant::plant(name)?;
         let mut found = None;
         for seed in args.seeds.clone() {
@@ -62,14 +62,14 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
         return mutants(args);
     }
     let bar = super::progress(args.seeds.end - args.seeds.start, "seeds");
-    let mut total = Report::default();
+    let mut total = ComparisonReport::default();
     for seed in args.seeds.clone() {
         total += check::run(seed)?;
         bar.inc(1);
     }
     bar.finish_and_clear();
     if args.count {
-        for construct in draw::constructs() {
+        for construct in generate::constructs() {
             tell!("{:>8}  {construct}\n", total.constructs.get(&construct).copied().unwrap_or(0));
         }
     }
@@ -84,9 +84,9 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
         );
     }
     let rarest =
-        draw::constructs().into_iter().map(|name| (total.constructs.get(&name).copied().unwrap_or(0), name)).min();
+        generate::constructs().into_iter().map(|name| (total.constructs.get(&name).copied().unwrap_or(0), name)).min();
     tell!("queries    {}\n", total.queries);
-    tell!("results    {} non-empty, {} failed in both evaluators\n", total.found, total.failed);
+    tell!("results    {} non-empty, {} failed in both evaluators\n", total.non_empty, total.failed);
     if let Some((count, name)) = rarest {
         tell!("rarest     {name}, {count} times\n");
     }

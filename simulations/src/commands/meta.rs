@@ -9,10 +9,10 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result};
 use clap::Args as ClapArgs;
 use millpond_simulations::case::Case;
-use millpond_simulations::draw;
+use millpond_simulations::generator;
 
-use super::{FolderArgs, NodesArgs};
-use crate::children::{ChildrenArgs, Ending, Verdict};
+use super::{OutputDirArgs, NodesArgs};
+use crate::children::{ChildrenArgs, ChildExit, RunStatus};
 use crate::failure;
 
 /// Check determinism: run each seed in two processes and compare the traces byte by byte
@@ -34,72 +34,72 @@ pub(crate) struct Args {
     #[command(flatten)]
     children: ChildrenArgs,
     #[command(flatten)]
-    folder: FolderArgs,
+    dir: OutputDirArgs,
 }
 
 /// The result of comparing two runs of one case.
-enum Twice {
-    Alike { verdict: Verdict },
+enum Comparison {
+    Identical { verdict: RunStatus },
     Differ(String),
 }
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
-    let folder = &args.folder.out;
-    fs::create_dir_all(folder).with_context(|| format!("creating {}", folder.display()))?;
+    let dir = &args.dir.out;
+    fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
     let count = args.seeds.end - args.seeds.start;
     let bar = super::progress(count, "seeds");
-    let (mut alike, mut broken, mut differing, mut trouble) = (0_u64, 0_u64, 0_u64, None);
-    let cases = args.seeds.clone().map(|seed| draw::draw(seed, args.cluster.nodes));
-    args.children.each(
+    let (mut alike, mut broken, mut differing, mut first_error) = (0_u64, 0_u64, 0_u64, None);
+    let cases = args.seeds.clone().map(|seed| generator::draw(seed, args.cluster.nodes));
+    args.children.for_each_parallel(
         cases,
-        |case| twice(args, case),
+        |case| run_twice(args, case),
         |case, outcome| {
             bar.inc(1);
             match outcome {
-                Ok(Twice::Alike { verdict }) => {
+                Ok(Comparison::Identical { verdict }) => {
                     alike += 1;
-                    broken += u64::from(verdict == Verdict::Broken);
+                    broken += u64::from(verdict == RunStatus::Violated);
                 }
-                Ok(Twice::Differ(how)) => {
+                Ok(Comparison::Differ(how)) => {
                     differing += 1;
                     bar.suspend(|| tell!("seed {}: {how}\n", case.seed));
                 }
-                Err(error) => trouble = Some(error),
+                Err(error) => first_error = Some(error),
             }
-            if trouble.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if first_error.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         },
     );
     bar.finish_and_clear();
-    trouble.map_or(Ok(()), Err)?;
+    first_error.map_or(Ok(()), Err)?;
     tell!("{alike} seeds were deterministic, {differing} were not; {broken} had the same violation in both runs\n");
     Ok(if differing == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn twice(args: &Args, case: &Case) -> Result<Twice> {
-    let path = |which: &str| args.folder.out.join(format!("seed-{}-nodes-{}-{which}.trace", case.seed, case.nodes));
+fn run_twice(args: &Args, case: &Case) -> Result<Comparison> {
+    let path = |which: &str| args.dir.out.join(format!("seed-{}-nodes-{}-{which}.trace", case.seed, case.nodes));
     let paths = [path("first"), path("second")];
     let mut endings = Vec::new();
     for path in &paths {
         let mut arguments = super::run_arguments(case);
         arguments.extend(["--trace".into(), path.into()]);
-        endings.push(args.children.play(&arguments)?);
-        if !matches!(endings.last(), Some(Ending::Played(_))) {
+        endings.push(args.children.run_child(&arguments)?);
+        if !matches!(endings.last(), Some(ChildExit::Finished(_))) {
             break;
         }
     }
-    let ([first, second], [Ending::Played(one), Ending::Played(other)]) = (&paths, endings.as_slice()) else {
+    let ([first, second], [ChildExit::Finished(one), ChildExit::Finished(other)]) = (&paths, endings.as_slice()) else {
         let failed =
-            endings.iter().find(|ending| !matches!(ending, Ending::Played(_))).expect("one of the runs has no report");
-        return Ok(Twice::Differ(failure::describe(case, failed, &failure::run_again(case))));
+            endings.iter().find(|ending| !matches!(ending, ChildExit::Finished(_))).expect("one of the runs has no report");
+        return Ok(Comparison::Differ(failure::describe(case, failed, &failure::run_command(case))));
     };
     if let Some(difference) = difference(first, second)? {
-        return Ok(Twice::Differ(difference));
+        return Ok(Comparison::Differ(difference));
     }
     if one.report != other.report {
-        return Ok(Twice::Differ(format!("the traces are identical, but the reports differ:\n  {one:?}\n  {other:?}")));
+        return Ok(Comparison::Differ(format!("the traces are identical, but the reports differ:\n  {one:?}\n  {other:?}")));
     }
     paths.iter().try_for_each(|path| fs::remove_file(path).with_context(|| format!("removing {}", path.display())))?;
-    Ok(Twice::Alike { verdict: endings[0].verdict() })
+    Ok(Comparison::Identical { verdict: endings[0].verdict() })
 }
 
 /// Describes the first line in which two files differ, if any.
@@ -141,17 +141,17 @@ mod tests {
 
     #[test]
     fn the_first_differing_line_is_reported_even_if_one_trace_ends_early() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let file = |name: &str, text: &str| {
-            let path = folder.path().join(name);
+            let path = dir.path().join(name);
             fs::write(&path, text).unwrap();
             path
         };
         let trace = file("a", "one\ntwo\nthree\n");
         assert_eq!(difference(&trace, &file("b", "one\ntwo\nthree\n")).unwrap(), None);
-        let told = difference(&trace, &file("c", "one\nzwei\nthree\n")).unwrap().unwrap();
-        assert!(told.starts_with("line 2 differs\n") && told.contains("    two\n") && told.ends_with("zwei"), "{told}");
-        let told = difference(&file("d", "one\ntwo\n"), &trace).unwrap().unwrap();
-        assert!(told.starts_with("line 3 differs\n") && told.contains("(end of file)"), "{told}");
+        let message = difference(&trace, &file("c", "one\nzwei\nthree\n")).unwrap().unwrap();
+        assert!(message.starts_with("line 2 differs\n") && message.contains("    two\n") && message.ends_with("zwei"), "{message}");
+        let message = difference(&file("d", "one\ntwo\n"), &trace).unwrap().unwrap();
+        assert!(message.starts_with("line 3 differs\n") && message.contains("(end of file)"), "{message}");
     }
 }

@@ -22,7 +22,7 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use millpond_simulations::case::Case;
 
-use crate::children::Ending;
+use crate::children::ChildExit;
 use crate::failure;
 use crate::outcome;
 
@@ -36,7 +36,7 @@ pub(crate) struct NodesArgs {
 
 /// Output directory options.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct FolderArgs {
+pub(crate) struct OutputDirArgs {
     /// Directory for plans, traces and inputs of failures
     #[arg(long, value_name = "DIR", default_value = "target/simulations")]
     pub(crate) out: PathBuf,
@@ -44,7 +44,7 @@ pub(crate) struct FolderArgs {
 
 /// Options for running one case in this process.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct PlayArgs {
+pub(crate) struct RunCaseArgs {
     /// Write every line of the trace to this file
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
@@ -54,15 +54,15 @@ pub(crate) struct PlayArgs {
 }
 
 /// Runs a case in this process and prints the result. `again` is the command that reproduces it.
-pub(crate) fn play(case: Case, args: &PlayArgs, again: &str) -> Result<ExitCode> {
+pub(crate) fn run_and_report(case: Case, args: &RunCaseArgs, again: &str) -> Result<ExitCode> {
     if let Some(mutant) = &case.mutant {
-        mutants::known(mutant)?;
+        mutants::ensure_exists(mutant)?;
     }
-    let outcome = outcome::play(case, args.trace.as_deref())?;
-    let held = outcome.report.violations.is_empty();
+    let outcome = outcome::run_case(case, args.trace.as_deref())?;
+    let passed = outcome.report.violations.is_empty();
     if args.json {
         tell!("{}\n", serde_json::to_string(&outcome).expect("plain data"));
-    } else if held {
+    } else if passed {
         let (case, report) = (&outcome.case, &outcome.report);
         let seconds = report.virtual_ms as f64 / 1e3;
         tell!(
@@ -77,9 +77,9 @@ pub(crate) fn play(case: Case, args: &PlayArgs, again: &str) -> Result<ExitCode>
         tell!("process    {} getrandom calls, {} clock reads\n", outcome.random_calls, outcome.clock_calls);
     } else {
         let case = outcome.case.clone();
-        tell!("{}", failure::describe(&case, &Ending::Played(Box::new(outcome)), again));
+        tell!("{}", failure::describe(&case, &ChildExit::Finished(Box::new(outcome)), again));
     }
-    Ok(if held { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Reads a plan file.

@@ -8,14 +8,14 @@ use std::process::ExitCode;
 use anyhow::{Result, bail, ensure};
 use clap::Args as ClapArgs;
 use millpond_simulations::case::Case;
-use millpond_simulations::draw;
+use millpond_simulations::generator;
 
 use super::NodesArgs;
-use crate::children::{ChildrenArgs, Verdict};
+use crate::children::{ChildrenArgs, RunStatus};
 use crate::failure;
 
 #[cfg(debug_assertions)]
-use millpond::mutant::{NAMES, OF_BLOCKS};
+use millpond::mutant::{NAMES, BLOCK_MUTANTS};
 /// Release builds have no mutants.
 #[cfg(not(debug_assertions))]
 const NAMES: &[&str] = &[];
@@ -69,7 +69,7 @@ pub(crate) struct Args {
 }
 
 /// Fails unless this build has a mutant with the given name.
-pub(crate) fn known(name: &str) -> Result<()> {
+pub(crate) fn ensure_exists(name: &str) -> Result<()> {
     ensure!(cfg!(debug_assertions), "cannot inject bugs: {}", HOW_TO_BUILD);
     ensure!(NAMES.contains(&name), "unknown mutant {name}; the mutants are {}", NAMES.join(", "));
     Ok(())
@@ -81,17 +81,17 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     }
     let names: Vec<&str> = match &args.only {
         Some(name) => {
-            known(name)?;
+            ensure_exists(name)?;
             vec![name]
         }
         None if args.fast => FAST.to_vec(),
-        None => NAMES.iter().filter(|name| !OF_BLOCKS.contains(name)).copied().collect(),
+        None => NAMES.iter().filter(|name| !BLOCK_MUTANTS.contains(name)).copied().collect(),
     };
     let seeds_max = if args.fast { args.seeds_max.min(FAST_SEEDS_MAX) } else { args.seeds_max };
-    let mut hunt = Hunt { args, seeds_max, holds: BTreeMap::new() };
+    let mut search = MutantSearch { args, seeds_max, passes_without_mutant: BTreeMap::new() };
     let mut rows = Vec::new();
     for name in names {
-        let found = hunt.find(name)?;
+        let found = search.find(name)?;
         eprintln!(
             "{name}: {}",
             found.first.as_ref().map_or("not detected".to_owned(), |(seed, _)| format!("seed {seed}"))
@@ -105,7 +105,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
 
 /// The detection results for one mutant.
 #[derive(Debug, Default)]
-struct Found {
+struct Detection {
     /// The first seed that detects it, and the violation.
     first: Option<(u64, String)>,
     /// Number of seeds that detect it.
@@ -114,21 +114,21 @@ struct Found {
     lost: u64,
 }
 
-struct Hunt<'a> {
+struct MutantSearch<'a> {
     args: &'a Args,
     seeds_max: u64,
     /// Caches whether each seed passes without a mutant.
-    holds: BTreeMap<u64, bool>,
+    passes_without_mutant: BTreeMap<u64, bool>,
 }
 
-impl Hunt<'_> {
-    fn find(&mut self, name: &str) -> Result<Found> {
-        let mut found = Found::default();
+impl MutantSearch<'_> {
+    fn find(&mut self, name: &str) -> Result<Detection> {
+        let mut found = Detection::default();
         let mut from = 0;
         while from < self.seeds_max {
-            let (broken, next) = self.broken(name, from, &mut found)?;
+            let (broken, next) = self.find_violations(name, from, &mut found)?;
             for (seed, violation) in broken {
-                if self.holds(seed)? {
+                if self.passes_without_mutant(seed)? {
                     found.hits += 1;
                     found.first.get_or_insert((seed, violation));
                 }
@@ -143,32 +143,32 @@ impl Hunt<'_> {
 
     /// Runs seeds starting at `from` until one has a violation, or all of them with `--count`. Returns the violations by seed and the next
     /// seed to run.
-    fn broken(&self, name: &str, from: u64, found: &mut Found) -> Result<(BTreeMap<u64, String>, u64)> {
+    fn find_violations(&self, name: &str, from: u64, found: &mut Detection) -> Result<(BTreeMap<u64, String>, u64)> {
         let bar = super::progress(self.seeds_max, "seeds");
         bar.set_position(from);
         bar.set_message(name.to_owned());
-        let (mut broken, mut trouble) = (BTreeMap::new(), None);
+        let (mut broken, mut first_error) = (BTreeMap::new(), None);
         let cases = (from..self.seeds_max)
-            .map(|seed| Case { mutant: Some(name.to_owned()), ..draw::draw(seed, self.args.cluster.nodes) });
-        self.args.children.each(
+            .map(|seed| Case { mutant: Some(name.to_owned()), ..generator::draw(seed, self.args.cluster.nodes) });
+        self.args.children.for_each_parallel(
             cases,
-            |case| self.args.children.play(&super::run_arguments(case)),
+            |case| self.args.children.run_child(&super::run_arguments(case)),
             |case, ending| {
                 bar.inc(1);
                 match ending {
                     Ok(ending) => match ending.verdict() {
-                        Verdict::Held => {}
-                        Verdict::Broken => drop(broken.insert(case.seed, failure::first_violation(&ending))),
-                        Verdict::Died | Verdict::Hung => found.lost += 1,
+                        RunStatus::Passed => {}
+                        RunStatus::Violated => drop(broken.insert(case.seed, failure::first_violation(&ending))),
+                        RunStatus::Died | RunStatus::Hung => found.lost += 1,
                     },
-                    Err(error) => trouble = Some(error),
+                    Err(error) => first_error = Some(error),
                 }
-                let enough = trouble.is_some() || !(broken.is_empty() || self.args.count);
+                let enough = first_error.is_some() || !(broken.is_empty() || self.args.count);
                 if enough { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             },
         );
         bar.finish_and_clear();
-        trouble.map_or(Ok(()), Err)?;
+        first_error.map_or(Ok(()), Err)?;
         if self.args.count {
             return Ok((broken, self.seeds_max));
         }
@@ -177,22 +177,22 @@ impl Hunt<'_> {
         Ok((first.into_iter().collect(), next))
     }
 
-    fn holds(&mut self, seed: u64) -> Result<bool> {
-        if let Some(holds) = self.holds.get(&seed) {
-            return Ok(*holds);
+    fn passes_without_mutant(&mut self, seed: u64) -> Result<bool> {
+        if let Some(passes_without_mutant) = self.passes_without_mutant.get(&seed) {
+            return Ok(*passes_without_mutant);
         }
-        let case = draw::draw(seed, self.args.cluster.nodes);
-        let holds = self.args.children.play(&super::run_arguments(&case))?.verdict() == Verdict::Held;
-        if !holds {
-            eprintln!("seed {seed} is ignored because it also fails without a mutant ({})", failure::run_again(&case));
+        let case = generator::draw(seed, self.args.cluster.nodes);
+        let passes_without_mutant = self.args.children.run_child(&super::run_arguments(&case))?.verdict() == RunStatus::Passed;
+        if !passes_without_mutant {
+            eprintln!("seed {seed} is ignored because it also fails without a mutant ({})", failure::run_command(&case));
         }
-        self.holds.insert(seed, holds);
-        Ok(holds)
+        self.passes_without_mutant.insert(seed, passes_without_mutant);
+        Ok(passes_without_mutant)
     }
 }
 
 /// Formats a table with one row per mutant. `counted` is the number of seeds, if hits were counted.
-fn table(rows: &[(&str, Found)], counted: Option<u64>) -> String {
+fn table(rows: &[(&str, Detection)], counted: Option<u64>) -> String {
     let width = rows.iter().map(|(name, _)| name.len()).chain(["mutant".len()]).max().unwrap_or(0);
     let mut text = String::new();
     let hits = |hits: String| if counted.is_some() { format!("{hits:>8}  ") } else { String::new() };
@@ -216,8 +216,8 @@ mod tests {
     #[test]
     fn the_table_has_a_row_per_mutant_and_marks_undetected_ones() {
         let rows = [
-            ("short", Found { first: Some((12, "a record is gone".to_owned())), hits: 41, lost: 2 }),
-            ("a-longer-name", Found::default()),
+            ("short", Detection { first: Some((12, "a record is gone".to_owned())), hits: 41, lost: 2 }),
+            ("a-longer-name", Detection::default()),
         ];
         assert_eq!(
             table(&rows, None),

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::Args as ClapArgs;
 
-use super::PlayArgs;
+use super::RunCaseArgs;
 use crate::failure;
 
 /// Run a plan file and check all invariants
@@ -24,9 +24,9 @@ pub(crate) struct Args {
     #[arg(value_name = "PLAN")]
     plan: PathBuf,
     #[command(flatten)]
-    play: PlayArgs,
+    play: RunCaseArgs,
 }
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
-    super::play(super::read_case(&args.plan)?, &args.play, &failure::replay_again(&args.plan))
+    super::run_and_report(super::read_case(&args.plan)?, &args.play, &failure::replay_command(&args.plan))
 }

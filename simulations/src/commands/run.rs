@@ -5,9 +5,9 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::Args as ClapArgs;
 use millpond_simulations::case::Case;
-use millpond_simulations::draw;
+use millpond_simulations::generator;
 
-use super::{NodesArgs, PlayArgs};
+use super::{NodesArgs, RunCaseArgs};
 use crate::failure;
 
 /// Run one seed and check all invariants
@@ -31,11 +31,11 @@ pub(crate) struct Args {
     #[arg(long, value_name = "NAME")]
     mutant: Option<String>,
     #[command(flatten)]
-    play: PlayArgs,
+    play: RunCaseArgs,
 }
 
 pub(crate) fn run(args: Args) -> Result<ExitCode> {
-    let case = Case { mutant: args.mutant, ..draw::draw(args.seed, args.cluster.nodes) };
-    let again = failure::run_again(&case);
-    super::play(case, &args.play, &again)
+    let case = Case { mutant: args.mutant, ..generator::draw(args.seed, args.cluster.nodes) };
+    let again = failure::run_command(&case);
+    super::run_and_report(case, &args.play, &again)
 }

@@ -8,12 +8,12 @@ use anyhow::{Result, bail};
 use clap::Args as ClapArgs;
 use indicatif::ProgressBar;
 use millpond_simulations::case::Case;
-use millpond_simulations::draw;
-use millpond_simulations::shrink::{Tries, shrink};
+use millpond_simulations::generator;
+use millpond_simulations::shrink::{CandidateRunner, shrink};
 use tempfile::TempDir;
 
 use super::NodesArgs;
-use crate::children::{ChildrenArgs, Ending, Verdict};
+use crate::children::{ChildrenArgs, ChildExit, RunStatus};
 use crate::failure;
 
 /// Minimize a failing case and save it as a plan
@@ -51,19 +51,19 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let case = match (&args.plan, args.seed) {
         (Some(plan), _) => super::read_case(plan)?,
-        (None, Some(seed)) => Case { mutant: args.mutant.clone(), ..draw::draw(seed, args.cluster.nodes) },
+        (None, Some(seed)) => Case { mutant: args.mutant.clone(), ..generator::draw(seed, args.cluster.nodes) },
         (None, None) => unreachable!("clap requires a plan or a seed"),
     };
-    let folder = tempfile::tempdir()?;
-    let ending = play(args, folder.path(), "first", &case)?;
+    let dir = tempfile::tempdir()?;
+    let ending = play(args, dir.path(), "first", &case)?;
     let verdict = ending.verdict();
-    if verdict == Verdict::Held {
+    if verdict == RunStatus::Passed {
         bail!("nothing to shrink: the case passes");
     }
     let faults = case.faults.len();
     eprintln!("seed {} with {faults} faults: {}", case.seed, failure::first_violation(&ending));
     let bar = super::progress(u64::from(args.attempts), "attempts");
-    let mut attempts = Attempts { args, folder, verdict, bar: bar.clone(), last: ending, batch: 0 };
+    let mut attempts = ChildRunner { args, dir, verdict, bar: bar.clone(), last: ending, batch: 0 };
     let shrunk = shrink(case, args.attempts, &mut attempts)?;
     bar.finish_and_clear();
     let path = match &args.out {
@@ -71,43 +71,43 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
             failure::write(path, &shrunk.case)?;
             path.clone()
         }
-        None => failure::keep(Path::new("target/simulations"), "shrunk-", &shrunk.case)?,
+        None => failure::save_plan(Path::new("target/simulations"), "shrunk-", &shrunk.case)?,
     };
-    tell!("{}", failure::describe(&shrunk.case, &attempts.last, &failure::replay_again(&path)));
-    let state = if shrunk.least { "no smaller case fails" } else { "ran out of attempts, a smaller case may exist" };
+    tell!("{}", failure::describe(&shrunk.case, &attempts.last, &failure::replay_command(&path)));
+    let state = if shrunk.is_minimal { "no smaller case fails" } else { "ran out of attempts, a smaller case may exist" };
     tell!("shrunk     {faults} faults to {} in {} attempts: {state}\n", shrunk.case.faults.len(), shrunk.attempts);
     Ok(ExitCode::SUCCESS)
 }
 
 /// Runs a case in a child process.
-fn play(args: &Args, folder: &Path, name: &str, case: &Case) -> Result<Ending> {
-    let path = folder.join(format!("{name}.json"));
+fn play(args: &Args, dir: &Path, name: &str, case: &Case) -> Result<ChildExit> {
+    let path = dir.join(format!("{name}.json"));
     failure::write(&path, case)?;
-    args.children.play(&["replay".into(), path.into()])
+    args.children.run_child(&["replay".into(), path.into()])
 }
 
 /// Runs shrink candidates in parallel child processes.
-struct Attempts<'a> {
+struct ChildRunner<'a> {
     args: &'a Args,
-    folder: TempDir,
+    dir: TempDir,
     /// How the original case fails.
-    verdict: Verdict,
+    verdict: RunStatus,
     bar: ProgressBar,
     /// The result of the smallest failing case so far.
-    last: Ending,
+    last: ChildExit,
     batch: u64,
 }
 
-impl Tries for Attempts<'_> {
+impl CandidateRunner for ChildRunner<'_> {
     type Error = anyhow::Error;
 
     fn first_failing(&mut self, candidates: &[Case]) -> Result<Option<usize>> {
         self.batch += 1;
-        let (mut found, mut trouble): (Option<(usize, Ending)>, _) = (None, None);
+        let (mut found, mut first_error): (Option<(usize, ChildExit)>, _) = (None, None);
         let name = |at: usize| format!("{}-{at}", self.batch);
-        self.args.children.each(
+        self.args.children.for_each_parallel(
             candidates.iter().enumerate(),
-            |(at, case)| play(self.args, self.folder.path(), &name(*at), case),
+            |(at, case)| play(self.args, self.dir.path(), &name(*at), case),
             |(at, case), ending| {
                 self.bar.inc(1);
                 match ending {
@@ -118,12 +118,12 @@ impl Tries for Attempts<'_> {
                         }
                     }
                     Ok(_) => {}
-                    Err(error) => trouble = Some(error),
+                    Err(error) => first_error = Some(error),
                 }
-                if found.is_some() || trouble.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+                if found.is_some() || first_error.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             },
         );
-        trouble.map_or(Ok(()), Err)?;
+        first_error.map_or(Ok(()), Err)?;
         Ok(found.map(|(at, ending)| {
             self.last = ending;
             at

@@ -10,11 +10,11 @@ use anyhow::Result;
 use clap::Args as ClapArgs;
 use clap::builder::PossibleValuesParser;
 use millpond_simulations::case::Case;
-use millpond_simulations::draw;
-use millpond_simulations::observe::RARE;
+use millpond_simulations::generator;
+use millpond_simulations::observe::COVERAGE_COUNTERS;
 
-use super::{FolderArgs, NodesArgs};
-use crate::children::{ChildrenArgs, Ending, Verdict, processor_time};
+use super::{OutputDirArgs, NodesArgs};
+use crate::children::{ChildrenArgs, ChildExit, RunStatus, children_cpu_time};
 use crate::failure;
 
 /// Run many seeds in parallel, each in its own process
@@ -39,87 +39,87 @@ pub(crate) struct Args {
     #[command(flatten)]
     children: ChildrenArgs,
     #[command(flatten)]
-    folder: FolderArgs,
+    dir: OutputDirArgs,
     /// Number of failures to print in full, lowest seeds first
     #[arg(long, value_name = "N", default_value_t = 3)]
     show: usize,
     /// Fail unless some seed reaches this coverage event; may be repeated
-    #[arg(long, value_name = "EVENT", value_parser = PossibleValuesParser::new(RARE), hide_possible_values = true)]
+    #[arg(long, value_name = "EVENT", value_parser = PossibleValuesParser::new(COVERAGE_COUNTERS), hide_possible_values = true)]
     require: Vec<String>,
 }
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let count = args.seeds.end - args.seeds.start;
     let bar = super::progress(count, "seeds");
-    let (began, processor) = (Instant::now(), processor_time()?);
-    let (mut tally, mut trouble) = (Tally::default(), None);
-    let cases = args.seeds.clone().map(|seed| draw::draw(seed, args.cluster.nodes));
-    args.children.each(
+    let (began, cpu) = (Instant::now(), children_cpu_time()?);
+    let (mut totals, mut first_error) = (SweepTotals::default(), None);
+    let cases = args.seeds.clone().map(|seed| generator::draw(seed, args.cluster.nodes));
+    args.children.for_each_parallel(
         cases,
-        |case| args.children.play(&super::run_arguments(case)),
+        |case| args.children.run_child(&super::run_arguments(case)),
         |case, ending| {
             bar.inc(1);
             let added = ending.and_then(|ending| {
-                if ending.verdict() != Verdict::Held {
-                    let path = failure::keep(&args.folder.out, "", &case)?;
-                    let told = failure::first_violation(&ending);
-                    bar.suspend(|| eprintln!("seed {} failed: {told} ({})", case.seed, path.display()));
+                if ending.verdict() != RunStatus::Passed {
+                    let path = failure::save_plan(&args.dir.out, "", &case)?;
+                    let violation = failure::first_violation(&ending);
+                    bar.suspend(|| eprintln!("seed {} failed: {violation} ({})", case.seed, path.display()));
                 }
-                tally.add(case, ending);
-                bar.set_message(format!("{} failed", tally.failures.len()));
+                totals.add(case, ending);
+                bar.set_message(format!("{} failed", totals.failures.len()));
                 Ok(())
             });
-            trouble = added.err().or_else(|| trouble.take());
-            if trouble.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            first_error = added.err().or_else(|| first_error.take());
+            if first_error.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         },
     );
     bar.finish_and_clear();
-    trouble.map_or(Ok(()), Err)?;
-    let spent = Spent {
-        processor: processor_time()?.saturating_sub(processor),
+    first_error.map_or(Ok(()), Err)?;
+    let spent = SweepCost {
+        cpu: children_cpu_time()?.saturating_sub(cpu),
         wall: began.elapsed(),
         jobs: args.children.jobs(),
     };
-    tell!("{}", tally.summary(&args.seeds, args.cluster.nodes, &spent));
-    for (case, ending) in tally.failures.values().take(args.show) {
-        tell!("\n{}", failure::describe(case, ending, &failure::run_again(case)));
+    tell!("{}", totals.summary(&args.seeds, args.cluster.nodes, &spent));
+    for (case, ending) in totals.failures.values().take(args.show) {
+        tell!("\n{}", failure::describe(case, ending, &failure::run_command(case)));
     }
-    let unreached = tally.unreached(&args.require);
+    let unreached = totals.unreached(&args.require);
     for event in &unreached {
         tell!(
             "\nno seed reached the required event `{event}`: run more seeds, or change the case generator to reach it"
         );
     }
-    Ok(if tally.failures.is_empty() && unreached.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if totals.failures.is_empty() && unreached.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// The resources that a sweep used.
 #[derive(Debug)]
-struct Spent {
-    processor: Duration,
+struct SweepCost {
+    cpu: Duration,
     wall: Duration,
     jobs: usize,
 }
 
 /// The aggregated results of all runs.
 #[derive(Debug, Default)]
-struct Tally {
-    held: u64,
+struct SweepTotals {
+    passed: u64,
     virtual_ms: u64,
     seen: BTreeMap<String, u64>,
-    failures: BTreeMap<u64, (Case, Ending)>,
+    failures: BTreeMap<u64, (Case, ChildExit)>,
 }
 
-impl Tally {
-    fn add(&mut self, case: Case, ending: Ending) {
-        if let Ending::Played(outcome) = &ending {
+impl SweepTotals {
+    fn add(&mut self, case: Case, ending: ChildExit) {
+        if let ChildExit::Finished(outcome) = &ending {
             self.virtual_ms += outcome.report.virtual_ms;
             for (name, count) in &outcome.report.seen {
                 *self.seen.entry(name.clone()).or_default() += count;
             }
         }
-        if ending.verdict() == Verdict::Held {
-            self.held += 1;
+        if ending.verdict() == RunStatus::Passed {
+            self.passed += 1;
         } else {
             self.failures.insert(case.seed, (case, ending));
         }
@@ -130,30 +130,30 @@ impl Tally {
         events.iter().filter(|event| self.seen.get(*event).is_none_or(|count| *count == 0)).collect()
     }
 
-    fn count(&self, verdict: Verdict) -> usize {
+    fn count(&self, verdict: RunStatus) -> usize {
         self.failures.values().filter(|(_, ending)| ending.verdict() == verdict).count()
     }
 
-    fn summary(&self, seeds: &Range<u64>, nodes: u64, spent: &Spent) -> String {
-        let ran = self.held + self.failures.len() as u64;
+    fn summary(&self, seeds: &Range<u64>, nodes: u64, spent: &SweepCost) -> String {
+        let ran = self.passed + self.failures.len() as u64;
         let simulated = self.virtual_ms as f64 / 1e3;
-        let processor = spent.processor.as_secs_f64();
+        let cpu = spent.cpu.as_secs_f64();
         // A very short sweep may measure zero CPU time.
-        let per_second = |amount: f64| amount / processor.max(0.01);
+        let per_second = |amount: f64| amount / cpu.max(0.01);
         let mut text = String::new();
         let _ = writeln!(text, "seeds      {ran} of {}..{}, {nodes} nodes", seeds.start, seeds.end);
         let _ = writeln!(
             text,
             "outcome    {} passed, {} violated an invariant, {} died, {} hung",
-            self.held,
-            self.count(Verdict::Broken),
-            self.count(Verdict::Died),
-            self.count(Verdict::Hung)
+            self.passed,
+            self.count(RunStatus::Violated),
+            self.count(RunStatus::Died),
+            self.count(RunStatus::Hung)
         );
         let _ = writeln!(text, "simulated  {simulated:.0} s");
         let _ = writeln!(
             text,
-            "cpu        {processor:.1} s in total: {:.1} seeds and {:.0} simulated seconds per CPU second",
+            "cpu        {cpu:.1} s in total: {:.1} seeds and {:.0} simulated seconds per CPU second",
             per_second(ran as f64),
             per_second(simulated)
         );
@@ -170,35 +170,35 @@ impl Tally {
 
 #[cfg(test)]
 mod tests {
-    use millpond_simulations::case::Report;
+    use millpond_simulations::case::RunReport;
 
     use super::*;
-    use crate::outcome::Outcome;
+    use crate::outcome::RunOutput;
 
-    fn played(seed: u64, violations: &[&str], seen: &[(&str, u64)]) -> (Case, Ending) {
-        let case = draw::draw(seed, 3);
-        let report = Report {
+    fn played(seed: u64, violations: &[&str], seen: &[(&str, u64)]) -> (Case, ChildExit) {
+        let case = generator::draw(seed, 3);
+        let report = RunReport {
             violations: violations.iter().map(|text| (*text).to_owned()).collect(),
             seen: seen.iter().map(|(name, count)| ((*name).to_owned(), *count)).collect(),
             virtual_ms: 30_000,
-            ..Report::default()
+            ..RunReport::default()
         };
-        let outcome = Outcome { case: case.clone(), report, random_calls: 0, clock_calls: 0 };
-        (case, Ending::Played(Box::new(outcome)))
+        let outcome = RunOutput { case: case.clone(), report, random_calls: 0, clock_calls: 0 };
+        (case, ChildExit::Finished(Box::new(outcome)))
     }
 
     #[test]
     fn the_summary_counts_runs_by_outcome_and_lists_unreached_events() {
-        let mut tally = Tally::default();
+        let mut totals = SweepTotals::default();
         let runs = [
             played(1, &[], &[("elections", 3), ("credit stalls", 0)]),
             played(0, &["a record is gone"], &[("elections", 4)]),
-            (draw::draw(2, 3), Ending::Hung { after: 300, errors: String::new() }),
-            (draw::draw(3, 3), Ending::Died { status: "signal: 6".to_owned(), errors: String::new() }),
+            (generator::draw(2, 3), ChildExit::Hung { after: 300, errors: String::new() }),
+            (generator::draw(3, 3), ChildExit::Died { status: "signal: 6".to_owned(), errors: String::new() }),
         ];
-        runs.into_iter().for_each(|(case, ending)| tally.add(case, ending));
-        let spent = Spent { processor: Duration::from_secs(2), wall: Duration::from_secs(1), jobs: 2 };
-        let text = tally.summary(&(0..10), 3, &spent);
+        runs.into_iter().for_each(|(case, ending)| totals.add(case, ending));
+        let spent = SweepCost { cpu: Duration::from_secs(2), wall: Duration::from_secs(1), jobs: 2 };
+        let text = totals.summary(&(0..10), 3, &spent);
         assert_eq!(
             text,
             "seeds      4 of 0..10, 3 nodes\n\
@@ -209,8 +209,8 @@ mod tests {
              seen                7 elections\n\
              never seen            credit stalls\n"
         );
-        assert_eq!(tally.failures.keys().copied().collect::<Vec<_>>(), [0, 2, 3]);
+        assert_eq!(totals.failures.keys().copied().collect::<Vec<_>>(), [0, 2, 3]);
         let required = ["credit stalls", "elections", "disk full"].map(str::to_owned);
-        assert_eq!(tally.unreached(&required), ["credit stalls", "disk full"]);
+        assert_eq!(totals.unreached(&required), ["credit stalls", "disk full"]);
     }
 }

@@ -26,7 +26,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let count = args.seeds.end - args.seeds.start;
     let bar = super::progress(count, "seeds");
-    let mut total = wal::Summary::default();
+    let mut total = wal::WalRunSummary::default();
     for seed in args.seeds.clone() {
         let again = format!("{} wal --seeds {seed} --steps {}", crate::failure::cargo_run(), args.steps);
         total += wal::run(seed, args.steps).with_context(|| format!("seed {seed} failed ({again})"))?;

@@ -6,36 +6,36 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millpond::backup::{self, RestoreProgress, SegmentEntry, SegmentImage, ShardEntry};
-use millpond::block::l0::{Encoder, L0};
-use millpond::block::l1::L1;
+use millpond::block::l0::{BatchEncoder, L0Batch};
+use millpond::block::l1::L1Block;
 use millpond::block::rows::{Projection, Rows};
 use millpond::config::{ClusterFile, NodeFile};
-use millpond::entry::{Entry, EntryKind, HardState, Position, Recovered, SegmentMeta, segment_offsets};
-use millpond::id::{ClusterId, Index, Key, Offset, ReplicaId, ShardId, Term};
-use millpond::query::View;
+use millpond::entry::{Entry, EntryKind, HardState, Position, RecoveredRaftLog, SegmentMeta, segment_offsets};
+use millpond::id::{ClusterId, Index, IdempotencyKey, Offset, ReplicaId, ShardId, Term};
+use millpond::query::ShardView;
 use millpond::query::plan::Query;
 use millpond::query::scan::Scan;
-use millpond::shard::{Applied, Command, Shard, ShardError, ShardOptions, SubBatch};
+use millpond::shard::{ShardApplyResult, Command, Shard, ShardError, ShardOptions, SubBatch};
 use millpond::storage::disk::{Disk, OpenMode};
 use millpond::storage::lossy::LossyDisk;
 use millpond::storage::registry::Registry;
 use millpond::storage::segment::{Segment, SegmentWriter};
 use millpond::storage::snapshot::{self, StoredMetadata};
-use millpond::storage::wal::{LogOp, Wal, WalOptions};
+use millpond::storage::wal::{RaftLogOp, Wal, WalOptions};
 use millpond_actors::metadata::StoredIdentity;
-use millpond_actors::shards::roster::Roster;
+use millpond_actors::shards::local_replicas::LocalReplicas;
 
-use super::pen::Pen;
-use super::sums;
-use super::world::{self, LENGTH, START, TENANT};
-use super::{Note, Outcome};
+use super::mutator::Mutator;
+use super::checksums;
+use super::data_set::{self, LENGTH, START, TENANT};
+use super::{CurrentInput, TargetResult};
 
 const SHARD: ShardId = ShardId(1);
 const CLUSTER: &str = include_str!("../../../cluster-config/three/cluster.toml");
 const NODE: &str = include_str!("../../../cluster-config/three/node-1.toml");
 const BACKUP: &str = "20231114T221320Z-00000007";
 const WAL: WalOptions =
-    WalOptions { segment_bytes: 8 << 10, bytes_max: 64 << 10, reserve_bytes: 4 << 10, pin_bytes_max: 1 << 10 };
+    WalOptions { file_bytes: 8 << 10, bytes_max: 64 << 10, reserve_bytes: 4 << 10, pin_bytes_max: 1 << 10 };
 const TOML: &[&[u8]] = &[
     b"[",
     b"]",
@@ -66,8 +66,8 @@ type Files = Vec<(String, Vec<u8>)>;
 
 /// Valid files of every kind.
 #[derive(Debug)]
-pub(super) struct Good {
-    log: Files,
+pub(super) struct DiskFixtures {
+    wal_files: Files,
     batches: Vec<Bytes>,
     blocks: Vec<Bytes>,
     segment: (SegmentMeta, Files),
@@ -96,12 +96,12 @@ fn disk_of(files: &Files) -> LossyDisk {
         let file = disk.open(path, OpenMode::CreateNew).expect("paths are unique");
         file.write_at(0, &[bytes]).expect("in memory");
         file.sync().expect("in memory");
-        disk.sync_folder(path.rsplit_once('/').map_or("", |(folder, _)| folder)).expect("in memory");
+        disk.sync_dir(path.rsplit_once('/').map_or("", |(dir, _)| dir)).expect("in memory");
     }
     disk
 }
 
-fn log() -> Files {
+fn wal_files() -> Files {
     let disk = LossyDisk::new(1);
     let (mut wal, _) = Wal::open(Arc::new(disk.clone()), WAL, 7).expect("a WAL opens on an empty disk");
     let entry = |index, len| Entry {
@@ -114,17 +114,17 @@ fn log() -> Files {
     for index in 1..=24 {
         for (shard, replica) in [(1, 1), (2, 5)] {
             let entries = vec![entry(index, 40 * index as usize)];
-            let op = LogOp::Append { truncate_from: None, entries, hard_state: hard_state(index - 1) };
+            let op = RaftLogOp::Append { truncate_from: None, entries, hard_state: hard_state(index - 1) };
             wal.append(ShardId(shard), ReplicaId(replica), op).expect("the WAL has space");
         }
         wal.flush().expect("in memory");
         if index == 16 {
             let through = Position { index: Index(9), term: Term(2) };
-            wal.append(SHARD, ReplicaId(1), LogOp::Trim { through }).expect("the WAL has space");
+            wal.append(SHARD, ReplicaId(1), RaftLogOp::Trim { through }).expect("the WAL has space");
             let at = Position { index: Index(12), term: Term(2) };
             let hard_state = HardState { term: Term(2), vote: None, commit: Index(12) };
-            wal.append(ShardId(2), ReplicaId(5), LogOp::Install { at, hard_state }).expect("the WAL has space");
-            let op = LogOp::Append {
+            wal.append(ShardId(2), ReplicaId(5), RaftLogOp::Install { at, hard_state }).expect("the WAL has space");
+            let op = RaftLogOp::Append {
                 truncate_from: None,
                 entries: (13..=16).map(|at| entry(at, 9)).collect(),
                 hard_state: None,
@@ -136,17 +136,17 @@ fn log() -> Files {
     files(&disk)
 }
 
-impl Good {
+impl DiskFixtures {
     pub(super) fn new() -> Self {
         let disk = LossyDisk::new(1);
-        let mut pen = Pen::new(crate::draw::stream(0, "disk"));
+        let mut mutator = Mutator::new(crate::generator::stream(0, "disk"));
         let (mut shard, mut index) = (Shard::new(SHARD, ShardOptions::default()), 0);
-        let (mut encoder, mut batches) = (Encoder::new(), Vec::new());
+        let (mut encoder, mut batches) = (BatchEncoder::new(), Vec::new());
         for _ in 0..6 {
             index += 1;
-            let batch = encoder.encode(TENANT, &world::records(&mut pen));
+            let batch = encoder.encode(TENANT, &data_set::records(&mut mutator));
             let sub = SubBatch {
-                key: Key(u128::from(index)),
+                key: IdempotencyKey(u128::from(index)),
                 body: 3,
                 part: 0,
                 restored: false,
@@ -156,10 +156,10 @@ impl Good {
             shard.apply(Index(index), Term(1), &Command::encode_batch(&[sub])).expect("the batch is valid");
             batches.push(batch);
         }
-        let Ok(Applied::Seal(job)) = shard.apply(Index(index + 1), Term(1), &Command::encode_seal(Index(0))) else {
+        let Ok(ShardApplyResult::Seal(job)) = shard.apply(Index(index + 1), Term(1), &Command::encode_seal(Index(0))) else {
             panic!("a seal command did not produce a seal job")
         };
-        let segment = world::sealed(&disk, &job);
+        let segment = data_set::sealed(&disk, &job);
         let meta = *segment.meta();
         let blocks =
             (0..segment.blocks().len()).map(|block| segment.read(block).expect("the segment is intact")).collect();
@@ -183,7 +183,7 @@ impl Good {
         });
         let progress = RestoreProgress::new(BACKUP, ClusterId(9), START).encode().to_vec();
         Self {
-            log: log(),
+            wal_files: wal_files(),
             batches,
             blocks,
             segment,
@@ -204,7 +204,7 @@ fn manifest(meta: SegmentMeta) -> Vec<u8> {
         ShardEntry::new(SHARD, Position { index: Index(7), term: Term(1) }, vec![SegmentEntry::from(&meta)]),
     ];
     let (name, version) = ("three".to_owned(), "0.1.0".to_owned());
-    let manifest = backup::Manifest {
+    let manifest = backup::BackupManifest {
         id: BACKUP.to_owned(),
         cluster: 9,
         name,
@@ -218,62 +218,62 @@ fn manifest(meta: SegmentMeta) -> Vec<u8> {
     manifest.encode().to_vec()
 }
 
-pub(super) fn run(pen: &mut Pen, good: &Good, corpus: &[Vec<u8>], note: &mut Note) -> Outcome {
-    match pen.below(13) {
-        0 | 1 => read_log(pen, good, note),
-        2 | 3 => batch(pen, good, note),
-        4 | 5 => block(pen, good, note),
-        6 => segment(pen, good, note),
-        7 => database(pen, good, note),
-        8 => pieces(pen, good, note),
-        9 => command(pen, good, note),
-        10 => backed_up(pen, good, note),
-        11 => stored(pen, note),
-        _ => config(pen, corpus, note),
+pub(super) fn run(mutator: &mut Mutator, fixtures: &DiskFixtures, corpus: &[Vec<u8>], current_input: &mut CurrentInput) -> TargetResult {
+    match mutator.below(13) {
+        0 | 1 => fuzz_wal(mutator, fixtures, current_input),
+        2 | 3 => batch(mutator, fixtures, current_input),
+        4 | 5 => block(mutator, fixtures, current_input),
+        6 => segment(mutator, fixtures, current_input),
+        7 => database(mutator, fixtures, current_input),
+        8 => snapshot_tables(mutator, fixtures, current_input),
+        9 => command(mutator, fixtures, current_input),
+        10 => backup_files(mutator, fixtures, current_input),
+        11 => registry_values(mutator, current_input),
+        _ => config(mutator, corpus, current_input),
     }
 }
 
 /// Corrupts or deletes one of the files, and returns its index.
-fn damage_one(pen: &mut Pen, files: &mut Files) -> usize {
-    let at = pen.below(files.len());
+fn damage_one(mutator: &mut Mutator, files: &mut Files) -> usize {
+    let at = mutator.below(files.len());
     let others: Vec<Vec<u8>> = files.iter().map(|(_, bytes)| bytes[..bytes.len().min(4_096)].to_vec()).collect();
     let others: Vec<&[u8]> = others.iter().map(Vec::as_slice).collect();
-    if pen.one_in(20) {
+    if mutator.one_in(20) {
         files.swap_remove(at);
         return 0;
     }
-    damage_file(pen, &mut files[at].1, &others);
+    damage_file(mutator, &mut files[at].1, &others);
     at
 }
 
 /// Corrupts a file, usually in place, because insertions and deletions are rejected too early to be useful.
-fn damage_file(pen: &mut Pen, bytes: &mut Vec<u8>, others: &[&[u8]]) {
-    if pen.one_in(4) || bytes.is_empty() {
-        return pen.damage(bytes, &[], others);
+fn damage_file(mutator: &mut Mutator, bytes: &mut Vec<u8>, others: &[&[u8]]) {
+    if mutator.one_in(4) || bytes.is_empty() {
+        return mutator.mutate(bytes, &[], others);
     }
-    for _ in 0..1 + pen.below(3) {
+    for _ in 0..1 + mutator.below(3) {
         // Favour the start of the file, where the headers and directories are.
-        let reach = if pen.one_in(2) { bytes.len().min(600) } else { bytes.len() };
-        let at = pen.below(reach);
-        let number = pen.number().to_le_bytes();
-        let width = (1 << pen.below(4)).min(bytes.len() - at);
-        match pen.below(3) {
-            0 => bytes[at] ^= 1 << pen.below(8),
+        let reach = if mutator.one_in(2) { bytes.len().min(600) } else { bytes.len() };
+        let at = mutator.below(reach);
+        let number = mutator.number().to_le_bytes();
+        let width = (1 << mutator.below(4)).min(bytes.len() - at);
+        match mutator.below(3) {
+            0 => bytes[at] ^= 1 << mutator.below(8),
             _ => bytes[at..at + width].copy_from_slice(&number[..width]),
         }
     }
 }
 
-fn read_log(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
-    let mut files = good.log.clone();
-    let at = damage_one(pen, &mut files);
-    let kind = if pen.one_in(2) {
-        files.iter_mut().for_each(|(_, bytes)| sums::log(bytes));
+fn fuzz_wal(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentInput) -> TargetResult {
+    let mut files = fixtures.wal_files.clone();
+    let at = damage_one(mutator, &mut files);
+    let kind = if mutator.one_in(2) {
+        files.iter_mut().for_each(|(_, bytes)| checksums::wal_file(bytes));
         "WAL, valid checksums"
     } else {
         "WAL"
     };
-    note.input(kind, &files.get(at).map(|(path, bytes)| [path.as_bytes(), b"\n", bytes].concat()).unwrap_or_default());
+    current_input.input(kind, &files.get(at).map(|(path, bytes)| [path.as_bytes(), b"\n", bytes].concat()).unwrap_or_default());
     let disk = disk_of(&files);
     let open = |disk: &LossyDisk| Wal::open(Arc::new(disk.clone()), WAL, 11).map(|(wal, _)| wal);
     let Ok(mut wal) = open(&disk) else { return Ok(false) };
@@ -290,7 +290,7 @@ fn read_log(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     if let Some(next) = last.0.checked_add(1) {
         let entry =
             Entry { index: Index(next), term: Term(u64::MAX >> 2), kind: EntryKind::Normal, payload: Bytes::new() };
-        let op = LogOp::Append { truncate_from: None, entries: vec![entry], hard_state: None };
+        let op = RaftLogOp::Append { truncate_from: None, entries: vec![entry], hard_state: None };
         if wal.append(*shard, *replica, op).is_ok() {
             let _ = wal.flush();
         }
@@ -299,7 +299,7 @@ fn read_log(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
 }
 
 /// Returns every Raft log that can be loaded.
-fn load(wal: &mut Wal) -> Vec<((ShardId, ReplicaId), Recovered)> {
+fn load(wal: &mut Wal) -> Vec<((ShardId, ReplicaId), RecoveredRaftLog)> {
     let owners = wal.shards().into_iter();
     owners.filter_map(|owner| wal.load(owner.0, owner.1).ok().map(|recovered| (owner, recovered))).collect()
 }
@@ -315,28 +315,28 @@ fn touch(rows: &Rows) -> usize {
         .wrapping_add(rows.digest() as usize & 1)
 }
 
-fn damaged_block(pen: &mut Pen, bytes: &Bytes) -> Vec<u8> {
+fn damaged_block(mutator: &mut Mutator, bytes: &Bytes) -> Vec<u8> {
     let mut damaged = bytes.to_vec();
-    match pen.below(4) {
-        0 => damage_file(pen, &mut damaged, &[]),
+    match mutator.below(4) {
+        0 => damage_file(mutator, &mut damaged, &[]),
         1 => {
-            damage_file(pen, &mut damaged, &[]);
-            sums::block(&mut damaged);
+            damage_file(mutator, &mut damaged, &[]);
+            checksums::block(&mut damaged);
         }
-        _ => sums::rewrite_column(pen, &mut damaged),
+        _ => checksums::rewrite_column(mutator, &mut damaged),
     }
     damaged
 }
 
-fn batch(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
-    let at = pen.below(good.batches.len());
-    let bytes: Bytes = damaged_block(pen, &good.batches[at]).into();
-    note.input("batch", &bytes);
-    let Ok(batch) = L0::open(bytes.clone()) else { return Ok(false) };
-    let _ = (batch.len(), batch.streams().len(), batch.tenant().len(), batch.summary(pen.number() >> 1));
+fn batch(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentInput) -> TargetResult {
+    let at = mutator.below(fixtures.batches.len());
+    let bytes: Bytes = damaged_block(mutator, &fixtures.batches[at]).into();
+    current_input.input("batch", &bytes);
+    let Ok(batch) = L0Batch::open(bytes.clone()) else { return Ok(false) };
+    let _ = (batch.len(), batch.streams().len(), batch.tenant().len(), batch.summary(mutator.number() >> 1));
     let rows = batch.rows(0, Projection::ALL).map(|rows| touch(&rows)).is_ok();
     if let Ok((tenant, streams)) = backup::replay::decode(bytes.clone()) {
-        let again = Encoder::new().encode(&tenant, &streams);
+        let again = BatchEncoder::new().encode(&tenant, &streams);
         let read = backup::replay::decode(again);
         if read.as_ref().ok() != Some(&(tenant, streams)) {
             return Err(format!("the records changed in a round trip: {read:?}"));
@@ -345,17 +345,17 @@ fn batch(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     // The batch could come from a peer or the WAL, so apply, query and seal it.
     let mut shard = Shard::new(SHARD, ShardOptions::default());
     let sub = |key: u128, batch: Bytes| SubBatch {
-        key: Key(key),
+        key: IdempotencyKey(key),
         body: 0,
         part: 0,
         restored: false,
         streams_max: None,
         batch,
     };
-    let subs = [sub(1, good.batches[0].clone()), sub(2, bytes.clone()), sub(3, bytes)];
+    let subs = [sub(1, fixtures.batches[0].clone()), sub(2, bytes.clone()), sub(3, bytes)];
     shard.apply(Index(1), Term(1), &Command::encode_batch(&subs)).map_err(|error| error.to_string())?;
-    asked(&view(&shard, Vec::new()));
-    if let Ok(Applied::Seal(job)) = shard.apply(Index(2), Term(1), &Command::encode_seal(Index(0))) {
+    run_queries(&view(&shard, Vec::new()));
+    if let Ok(ShardApplyResult::Seal(job)) = shard.apply(Index(2), Term(1), &Command::encode_seal(Index(0))) {
         let proof = job.encode(|_| Ok::<_, ShardError>(()));
         if proof.is_ok() != rows {
             return Err(format!(
@@ -367,12 +367,12 @@ fn batch(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     Ok(rows)
 }
 
-fn view(shard: &Shard, segments: Vec<Arc<Segment>>) -> View {
-    View { shard: SHARD, first: Offset(0), end: shard.next_offset(), head: shard.view(), segments }
+fn view(shard: &Shard, segments: Vec<Arc<Segment>>) -> ShardView {
+    ShardView { shard: SHARD, first: Offset(0), end: shard.next_offset(), head: shard.view(), segments }
 }
 
 /// Runs a few queries, ignoring their results.
-fn asked(view: &View) {
+fn run_queries(view: &ShardView) {
     let range = |text: &str| {
         let parameters =
             millpond::query::plan::RangeParameters { start: i64::MIN, end: i64::MAX, ..Default::default() };
@@ -401,16 +401,16 @@ fn asked(view: &View) {
     }
 }
 
-fn block(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
-    let at = pen.below(good.blocks.len());
-    let bytes: Bytes = damaged_block(pen, &good.blocks[at]).into();
-    note.input("block", &bytes);
-    let Ok(block) = L1::open(bytes.clone()) else { return Ok(false) };
+fn block(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentInput) -> TargetResult {
+    let at = mutator.below(fixtures.blocks.len());
+    let bytes: Bytes = damaged_block(mutator, &fixtures.blocks[at]).into();
+    current_input.input("block", &bytes);
+    let Ok(block) = L1Block::open(bytes.clone()) else { return Ok(false) };
     let _ = (block.summary(), block.streams().len());
     let read = block.rows(Projection::ALL);
     let _ = block.rows(Projection::default());
     // Also query the block inside a segment.
-    let summary = L1::open(good.blocks[at].clone()).map_err(|error| error.to_string())?.summary();
+    let summary = L1Block::open(fixtures.blocks[at].clone()).map_err(|error| error.to_string())?.summary();
     let disk = LossyDisk::new(1);
     let write = || {
         let mut writer = SegmentWriter::create(&disk, SHARD, Offset(summary.first_offset))?;
@@ -418,44 +418,44 @@ fn block(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
         Segment::open(&disk, SHARD, &writer.finish(0)?)
     };
     let segment = write().map_err(|error| error.to_string())?;
-    asked(&view(&Shard::new(SHARD, ShardOptions::default()), vec![Arc::new(segment)]));
+    run_queries(&view(&Shard::new(SHARD, ShardOptions::default()), vec![Arc::new(segment)]));
     Ok(read.map(|rows| touch(&rows)).is_ok())
 }
 
-fn segment(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
-    let (mut meta, mut files) = (good.segment.0, good.segment.1.clone());
+fn segment(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentInput) -> TargetResult {
+    let (mut meta, mut files) = (fixtures.segment.0, fixtures.segment.1.clone());
     let bytes = &mut files[0].1;
-    let index_only = pen.one_in(2);
+    let index_only = mutator.one_in(2);
     if index_only {
-        sums::damage_index(pen, bytes);
+        checksums::damage_index(mutator, bytes);
     } else {
-        damage_file(pen, bytes, &[]);
+        damage_file(mutator, bytes, &[]);
     }
-    let mended = index_only || pen.one_in(2);
-    if mended {
-        sums::segment(bytes, &mut meta);
+    let checksums_fixed = index_only || mutator.one_in(2);
+    if checksums_fixed {
+        checksums::segment(bytes, &mut meta);
     }
-    note.input(if mended { "segment, valid checksums" } else { "segment" }, bytes);
+    current_input.input(if checksums_fixed { "segment, valid checksums" } else { "segment" }, bytes);
     let whole: Bytes = bytes.clone().into();
     let disk = disk_of(&files);
     let opened = Segment::open(&disk, SHARD, &meta);
     if let Ok(segment) = &opened {
         for at in 0..segment.blocks().len() {
             let _ = (segment.range(at), segment.streams_of(at).count());
-            if let Ok(Ok(block)) = segment.read(at).map(L1::open) {
+            if let Ok(Ok(block)) = segment.read(at).map(L1Block::open) {
                 let _ = block.rows(Projection::ALL).map(|rows| touch(&rows));
             }
         }
         let _ = segment.verify();
         let shard = Shard::new(SHARD, ShardOptions::default());
-        asked(&view(&shard, vec![Arc::new(segment.clone())]));
+        run_queries(&view(&shard, vec![Arc::new(segment.clone())]));
     }
     let entry = SegmentEntry::from(&meta);
     if let Ok(image) = SegmentImage::open(SHARD, &entry, whole)
         && let Ok(rows) = image.rows()
     {
         let mut replay = backup::replay::Replay::new(BACKUP, SHARD, &entry, rows);
-        let mut encoder = Encoder::new();
+        let mut encoder = BatchEncoder::new();
         while replay.next(&mut encoder).is_some() {}
     }
     let _ = millpond::storage::repair::open(&disk, SHARD, &meta);
@@ -463,12 +463,12 @@ fn segment(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
 }
 
 /// Fuzzes the redb files: shard snapshots, metadata snapshots and the registry.
-fn database(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
-    let kind = pen.below(3);
-    let mut files = [&good.snapshot, &good.metadata, &good.registry][kind].clone();
-    let at = damage_one(pen, &mut files);
+fn database(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentInput) -> TargetResult {
+    let kind = mutator.below(3);
+    let mut files = [&fixtures.snapshot, &fixtures.metadata, &fixtures.registry][kind].clone();
+    let at = damage_one(mutator, &mut files);
     let name = ["snapshot", "metadata snapshot", "registry"][kind];
-    note.input(name, files.get(at).map_or(&[], |(_, bytes)| bytes));
+    current_input.input(name, files.get(at).map_or(&[], |(_, bytes)| bytes));
     let disk = disk_of(&files);
     Ok(match kind {
         0 => snapshot::latest(&disk, SHARD).is_ok_and(|latest| latest.newest.is_some()),
@@ -477,7 +477,7 @@ fn database(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
             let disk: Arc<dyn Disk> = Arc::new(disk);
             Registry::open(&disk).is_ok_and(|mut registry| {
                 let read = registry.identity().is_ok();
-                let _ = (registry.roster(), registry.set_identity(b"another"));
+                let _ = (registry.local_replicas(), registry.set_identity(b"another"));
                 read
             })
         }
@@ -485,16 +485,16 @@ fn database(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
 }
 
 /// Fuzzes the key and stream tables of a snapshot, which only the shard decodes.
-fn pieces(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
-    let (mut keys, mut streams) = (good.keys.clone(), good.streams.clone());
-    let part = if pen.one_in(2) { &mut keys } else { &mut streams };
+fn snapshot_tables(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentInput) -> TargetResult {
+    let (mut keys, mut streams) = (fixtures.keys.clone(), fixtures.streams.clone());
+    let part = if mutator.one_in(2) { &mut keys } else { &mut streams };
     if let Some(first) = part.first_mut() {
         let mut bytes = first.to_vec();
-        damage_file(pen, &mut bytes, &[]);
-        note.input("snapshot tables", &bytes);
+        damage_file(mutator, &mut bytes, &[]);
+        current_input.input("snapshot tables", &bytes);
         *first = bytes.into();
     }
-    let meta = good.segment.0;
+    let meta = fixtures.segment.0;
     let snapshot = millpond::entry::ShardSnapshot {
         shard: SHARD,
         position: Position { index: Index(7), term: Term(1) },
@@ -507,34 +507,34 @@ fn pieces(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     };
     let Ok(mut shard) = Shard::restore(&snapshot, ShardOptions::default()) else { return Ok(false) };
     let sub =
-        SubBatch { key: Key(1), body: 3, part: 0, restored: false, streams_max: None, batch: good.batches[0].clone() };
-    let stamped = Command::stamp(Command::encode_batch(&[sub]), pen.number());
+        SubBatch { key: IdempotencyKey(1), body: 3, part: 0, restored: false, streams_max: None, batch: fixtures.batches[0].clone() };
+    let stamped = Command::stamp(Command::encode_batch(&[sub]), mutator.number());
     shard.apply(Index(8), Term(1), &stamped).map_err(|error| error.to_string())?;
-    let Ok(Applied::Seal(job)) = shard.apply(Index(9), Term(1), &Command::encode_seal(Index(0))) else {
+    let Ok(ShardApplyResult::Seal(job)) = shard.apply(Index(9), Term(1), &Command::encode_seal(Index(0))) else {
         return Err("a seal command did not produce a seal job".to_owned());
     };
     let again = Shard::restore(&job.snapshot(Vec::new()), ShardOptions::default());
     again.map(|_| true).map_err(|error| format!("the shard cannot restore its own snapshot: {error}"))
 }
 
-fn command(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
+fn command(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentInput) -> TargetResult {
     let sub = |key| SubBatch {
-        key: Key(key),
+        key: IdempotencyKey(key),
         body: 3,
         part: 0,
         restored: false,
         streams_max: None,
-        batch: good.batches[0].clone(),
+        batch: fixtures.batches[0].clone(),
     };
-    let bytes = match pen.below(4) {
+    let bytes = match mutator.below(4) {
         0 => Command::encode_seal(Index(4)),
         1 => Command::encode_drop(Offset(3)),
         _ => Command::encode_batch(&[sub(1), sub(2)]),
     };
     let mut bytes = bytes.to_vec();
-    damage_file(pen, &mut bytes, &[]);
-    sums::command(&mut bytes);
-    note.input("shard command", &bytes);
+    damage_file(mutator, &mut bytes, &[]);
+    checksums::command(&mut bytes);
+    current_input.input("shard command", &bytes);
     let bytes: Bytes = bytes.into();
     let decoded = Command::decode(&bytes);
     let mut shard = Shard::new(SHARD, ShardOptions::default());
@@ -544,7 +544,7 @@ fn command(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
             (applied, _) => applied.map_err(|error| error.to_string())?,
         };
         // An empty entry is not a command. A new leader appends one at the start of its term.
-        if !bytes.is_empty() && matches!(applied, Applied::Malformed) == decoded.is_ok() {
+        if !bytes.is_empty() && matches!(applied, ShardApplyResult::Malformed) == decoded.is_ok() {
             return Err(format!("the command decodes to {decoded:?} but is applied as {applied:?}"));
         }
     }
@@ -558,27 +558,27 @@ fn command(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
 }
 
 /// Fuzzes backup manifests, restore progress files and the object names in them.
-fn backed_up(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
+fn backup_files(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentInput) -> TargetResult {
     let words: &[&[u8]] = &[b"{", b"}", b"[", b"]", b"\"", b"null", b"-1", b"18446744073709551615", b"1e9", b","];
-    let manifest = pen.one_in(2);
-    let mut bytes = if manifest { good.manifest.clone() } else { good.progress.clone() };
-    pen.damage(&mut bytes, words, &[]);
+    let manifest = mutator.one_in(2);
+    let mut bytes = if manifest { fixtures.manifest.clone() } else { fixtures.progress.clone() };
+    mutator.mutate(&mut bytes, words, &[]);
     if manifest {
-        sums::manifest(&mut bytes);
-        note.input("backup manifest", &bytes);
-        let Ok(read) = backup::Manifest::decode(BACKUP, &bytes) else { return Ok(false) };
+        checksums::manifest(&mut bytes);
+        current_input.input("backup manifest", &bytes);
+        let Ok(read) = backup::BackupManifest::decode(BACKUP, &bytes) else { return Ok(false) };
         let _ = (read.cluster(), read.bytes(), read.records(), read.segments().count());
         for (shard, entry) in read.segments() {
             let _ = (shard, entry.object(), segment_offsets(&entry.meta().name()));
         }
-        let again = backup::Manifest::decode(BACKUP, &read.encode());
+        let again = backup::BackupManifest::decode(BACKUP, &read.encode());
         return if again.as_ref().ok() == Some(&read) {
             Ok(true)
         } else {
             Err(format!("{read:?} changed in a round trip to {again:?}"))
         };
     }
-    note.input("restore progress", &bytes);
+    current_input.input("restore progress", &bytes);
     let Ok(read) = RestoreProgress::decode(BACKUP, ClusterId(9), &bytes) else { return Ok(false) };
     let _ = read.is_fresh(START);
     let again = RestoreProgress::decode(BACKUP, ClusterId(9), &read.encode());
@@ -590,43 +590,43 @@ fn backed_up(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
 }
 
 /// Fuzzes the registry values: the local replica list and the node identity.
-fn stored(pen: &mut Pen, note: &mut Note) -> Outcome {
+fn registry_values(mutator: &mut Mutator, current_input: &mut CurrentInput) -> TargetResult {
     let disk: Arc<dyn Disk> = Arc::new(LossyDisk::new(1));
     let mut registry = Registry::open(&disk).map_err(|error| error.to_string())?;
-    let mut roster = Roster::default();
-    let members = millpond::entry::Members::of([ReplicaId(4), ReplicaId(5)], [ReplicaId(6)]);
-    roster.begin(SHARD, ReplicaId(4), &members);
-    roster.write(&mut registry).map_err(|error| error.to_string())?;
+    let mut local_replicas = LocalReplicas::default();
+    let members = millpond::entry::Members::new([ReplicaId(4), ReplicaId(5)], [ReplicaId(6)]);
+    local_replicas.add(SHARD, ReplicaId(4), &members);
+    local_replicas.write(&mut registry).map_err(|error| error.to_string())?;
     let mut bytes =
-        registry.roster().ok().flatten().ok_or("the local replica list was written but is missing")?.to_vec();
-    damage_file(pen, &mut bytes, &[]);
-    note.input("local replica list", &bytes);
+        registry.local_replicas().ok().flatten().ok_or("the local replica list was written but is missing")?.to_vec();
+    damage_file(mutator, &mut bytes, &[]);
+    current_input.input("local replica list", &bytes);
     if bytes.is_empty() {
         return Ok(false);
     }
-    registry.set_roster(&bytes).map_err(|error| error.to_string())?;
+    registry.set_local_replicas(&bytes).map_err(|error| error.to_string())?;
     registry.set_identity(&bytes).map_err(|error| error.to_string())?;
     let identity = StoredIdentity::read(&mut registry).is_ok();
-    let Ok(roster) = Roster::read(&mut registry) else { return Ok(identity) };
-    let _ = roster.standing(SHARD, ReplicaId(4));
+    let Ok(local_replicas) = LocalReplicas::read(&mut registry) else { return Ok(identity) };
+    let _ = local_replicas.state(SHARD, ReplicaId(4));
     Ok(true)
 }
 
-fn config(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome {
-    let cluster = pen.one_in(2);
+fn config(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut CurrentInput) -> TargetResult {
+    let cluster = mutator.one_in(2);
     let mut bytes = if cluster { CLUSTER.as_bytes().to_vec() } else { NODE.as_bytes().to_vec() };
     // Uncomment the example settings.
-    if pen.one_in(2) {
+    if mutator.one_in(2) {
         bytes = String::from_utf8_lossy(&bytes).replace("\n# ", "\n").into_bytes();
     }
-    if let Some(other) = (!corpus.is_empty() && pen.one_in(4)).then(|| &corpus[pen.below(corpus.len())]) {
+    if let Some(other) = (!corpus.is_empty() && mutator.one_in(4)).then(|| &corpus[mutator.below(corpus.len())]) {
         bytes.clone_from(other);
     }
-    if !pen.one_in(8) {
-        pen.damage(&mut bytes, TOML, &[NODE.as_bytes(), CLUSTER.as_bytes()]);
+    if !mutator.one_in(8) {
+        mutator.mutate(&mut bytes, TOML, &[NODE.as_bytes(), CLUSTER.as_bytes()]);
     }
     let text = String::from_utf8_lossy(&bytes).into_owned();
-    note.input(if cluster { "cluster file" } else { "node file" }, text.as_bytes());
+    current_input.input(if cluster { "cluster file" } else { "node file" }, text.as_bytes());
     let (cluster, node) = if cluster { (text.as_str(), NODE) } else { (CLUSTER, text.as_str()) };
     let Ok(cluster) = ClusterFile::parse(cluster, "cluster.toml").map_err(|error| error.to_string()) else {
         return Ok(false);

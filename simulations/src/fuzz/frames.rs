@@ -9,32 +9,32 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::backup::wire::{SealRequest, Sealed};
-use millpond::cluster::{Build, Cluster, Command, Fingerprint, Formation, Identity, Member, Settings};
-use millpond::consensus::{Message, MessageKind};
+use millpond::backup::wire::{SealRequest, SealResponse};
+use millpond::cluster::{Build, ClusterState, ClusterCommand, SettingsFingerprint, Formation, NodeIdentity, ClusterMember, FormationSettings};
+use millpond::consensus::{RaftMessage, MessageKind};
 use millpond::entry::{Entry, EntryKind, Members, Position, SegmentMeta};
-use millpond::id::{Boot, ClusterId, Epoch, Index, Key, Level, NodeId, Offset, ReplicaId, ShardId, StoreId, Term};
+use millpond::id::{BootId, ClusterId, Epoch, Index, IdempotencyKey, ClusterVersion, NodeId, Offset, ReplicaId, ShardId, DataDirId, Term};
 use millpond::limits::{LINK_CREDIT_BYTES, LINK_QUEUE_BYTES_MAX};
-use millpond::link::{Effect, Event, Fault, FaultCode, Header, Heartbeat, Kind, Lane, Life, Link, Method};
-use millpond::placement::{MoveReason, ReplicaIds, plan_initial};
-use millpond::query::View;
-use millpond::query::answer::{Encoding, Took};
-use millpond::query::merge::Gather;
+use millpond::link::{Effect, Event, Fault, FaultCode, FrameHeader, Heartbeat, FrameKind, LinkPriority, LinkIncarnation, Link, Method};
+use millpond::placement::{MoveReason, ReplicaIdAllocator, plan_initial};
+use millpond::query::ShardView;
+use millpond::query::responses::{LabelEncoding, QueryTimings};
+use millpond::query::merge::ResultMerger;
 use millpond::query::overview::FieldParameters;
-use millpond::query::partial::Partial;
+use millpond::query::partial::PartialResult;
 use millpond::query::plan::{Query, RangeParameters, ShardRequest};
 use millpond::query::scan::Scan;
-use millpond::shard::{Outcome as Stored, Verdict};
-use millpond::transfer::wire::{ChunkRequest, File, Manifest, ManifestRequest, Refusal};
-use millpond_actors::board::{Announcement, Used};
+use millpond::shard::{SubBatchOutcome as Stored, SubBatchResult};
+use millpond::transfer::wire::{ChunkRequest, SnapshotFile, SnapshotManifest, ManifestRequest, TransferRefusal};
+use millpond_actors::state::{Announcement, TenantUsage};
 use millpond_actors::messages::append::AppendOutcome;
-use millpond_actors::metadata::Greeting;
+use millpond_actors::metadata::Handshake;
 use millpond_actors::metadata::placer::report::NodeReport;
 
-use super::pen::Pen;
-use super::world::{LENGTH, SECOND, START, TENANT, World};
-use super::{Note, Outcome, queries};
-use crate::draw::stream;
+use super::mutator::Mutator;
+use super::data_set::{LENGTH, SECOND, START, TENANT, FuzzDataSet};
+use super::{CurrentInput, TargetResult, queries};
+use crate::generator::stream;
 
 /// Byte sequences that are significant in MessagePack.
 const WORDS: &[&[u8]] = &[
@@ -61,122 +61,122 @@ const WORDS: &[&[u8]] = &[
 ];
 
 /// Valid messages of every kind, and shards to query.
-pub(super) struct Good {
-    messages: Vec<(&'static str, Read, Vec<u8>)>,
-    world: World,
-    cluster: Cluster,
-    greeting: Greeting,
+pub(super) struct MessageFixtures {
+    messages: Vec<(&'static str, MessageDecoder, Vec<u8>)>,
+    world: FuzzDataSet,
+    cluster: ClusterState,
+    greeting: Handshake,
 }
 
-impl Debug for Good {
+impl Debug for MessageFixtures {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Good").field("messages", &self.messages.len()).finish_non_exhaustive()
     }
 }
 
 /// Decodes one kind of message. Returns whether the bytes were valid, or an error if the message does not round-trip.
-type Read = fn(&[u8], &Good) -> Outcome;
+type MessageDecoder = fn(&[u8], &MessageFixtures) -> TargetResult;
 
-fn same<T: PartialEq + Debug>(read: T, again: Option<T>) -> Outcome {
+fn check_round_trip<T: PartialEq + Debug>(read: T, again: Option<T>) -> TargetResult {
     match again {
         Some(again) if again == read || format!("{again:?}") == format!("{read:?}") => Ok(true),
         again => Err(format!("{read:?} changed in a round trip to {again:?}")),
     }
 }
 
-fn members(bytes: &[u8], _: &Good) -> Outcome {
-    Members::decode(bytes).map_or(Ok(false), |read| same(read.clone(), Members::decode(&read.encode()).ok()))
+fn members(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
+    Members::decode(bytes).map_or(Ok(false), |read| check_round_trip(read.clone(), Members::decode(&read.encode()).ok()))
 }
 
-fn header(bytes: &[u8], _: &Good) -> Outcome {
-    Header::decode(bytes).map_or(Ok(false), |read| same(read.clone(), Header::decode(&read.encode()).ok()))
+fn header(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
+    FrameHeader::decode(bytes).map_or(Ok(false), |read| check_round_trip(read.clone(), FrameHeader::decode(&read.encode()).ok()))
 }
 
-fn heartbeat(bytes: &[u8], _: &Good) -> Outcome {
-    Heartbeat::decode(bytes).map_or(Ok(false), |read| same(read.clone(), Heartbeat::decode(&read.encode()).ok()))
+fn heartbeat(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
+    Heartbeat::decode(bytes).map_or(Ok(false), |read| check_round_trip(read.clone(), Heartbeat::decode(&read.encode()).ok()))
 }
 
-fn raft(bytes: &[u8], _: &Good) -> Outcome {
-    let read = Message::decode(&Bytes::copy_from_slice(bytes));
-    read.map_or(Ok(false), |read| same(read.clone(), Message::decode(&read.encode().into()).ok()))
+fn raft(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
+    let read = RaftMessage::decode(&Bytes::copy_from_slice(bytes));
+    read.map_or(Ok(false), |read| check_round_trip(read.clone(), RaftMessage::decode(&read.encode().into()).ok()))
 }
 
-fn manifest_request(bytes: &[u8], _: &Good) -> Outcome {
-    ManifestRequest::decode(bytes).map_or(Ok(false), |read| same(read, ManifestRequest::decode(&read.encode()).ok()))
+fn manifest_request(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
+    ManifestRequest::decode(bytes).map_or(Ok(false), |read| check_round_trip(read, ManifestRequest::decode(&read.encode()).ok()))
 }
 
-fn manifest(bytes: &[u8], _: &Good) -> Outcome {
-    Manifest::decode(bytes).map_or(Ok(false), |read| same(read.clone(), Manifest::decode(&read.encode()).ok()))
+fn manifest(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
+    SnapshotManifest::decode(bytes).map_or(Ok(false), |read| check_round_trip(read.clone(), SnapshotManifest::decode(&read.encode()).ok()))
 }
 
-fn chunk(bytes: &[u8], _: &Good) -> Outcome {
+fn chunk(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
     match ChunkRequest::decode(bytes) {
-        Ok(Some(read)) => same(Some(read), ChunkRequest::decode(&read.encode()).ok()),
+        Ok(Some(read)) => check_round_trip(Some(read), ChunkRequest::decode(&read.encode()).ok()),
         Ok(None) | Err(_) => Ok(false),
     }
 }
 
-fn refusal(bytes: &[u8], _: &Good) -> Outcome {
-    let read = Refusal::decode(bytes);
-    let _ = Refusal::decode(&read.encode());
-    Ok(!matches!(read, Refusal::Failed(_)))
+fn refusal(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
+    let read = TransferRefusal::decode(bytes);
+    let _ = TransferRefusal::decode(&read.encode());
+    Ok(!matches!(read, TransferRefusal::Failed(_)))
 }
 
-fn seal_request(bytes: &[u8], _: &Good) -> Outcome {
-    SealRequest::decode(bytes).map_or(Ok(false), |read| same(read, SealRequest::decode(&read.encode()).ok()))
+fn seal_request(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
+    SealRequest::decode(bytes).map_or(Ok(false), |read| check_round_trip(read, SealRequest::decode(&read.encode()).ok()))
 }
 
-fn sealed(bytes: &[u8], _: &Good) -> Outcome {
-    Sealed::decode(bytes).map_or(Ok(false), |read| same(read.clone(), Sealed::decode(&read.encode()).ok()))
+fn sealed(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
+    SealResponse::decode(bytes).map_or(Ok(false), |read| check_round_trip(read.clone(), SealResponse::decode(&read.encode()).ok()))
 }
 
-fn appended(bytes: &[u8], _: &Good) -> Outcome {
+fn appended(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
     let read = AppendOutcome::decode(bytes);
-    same(read.clone(), Some(AppendOutcome::decode(&read.encode())))?;
+    check_round_trip(read.clone(), Some(AppendOutcome::decode(&read.encode())))?;
     Ok(read != AppendOutcome::Unknown)
 }
 
-fn report(bytes: &[u8], _: &Good) -> Outcome {
+fn report(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
     let Some(read) = NodeReport::decode(bytes) else { return Ok(false) };
     for led in &read.led {
         let _ = (led.live(), led.caught_up());
     }
-    same(read.clone(), NodeReport::decode(&read.encode()))
+    check_round_trip(read.clone(), NodeReport::decode(&read.encode()))
 }
 
-fn command(bytes: &[u8], good: &Good) -> Outcome {
-    let Ok(read) = Command::decode(bytes) else { return Ok(false) };
-    for mut cluster in [Cluster::default(), good.cluster.clone()] {
+fn command(bytes: &[u8], fixtures: &MessageFixtures) -> TargetResult {
+    let Ok(read) = ClusterCommand::decode(bytes) else { return Ok(false) };
+    for mut cluster in [ClusterState::default(), fixtures.cluster.clone()] {
         let before = cluster.clone();
         let index = Index(cluster.applied().0 + 1);
         let applied =
             cluster.apply(index, bytes).map_err(|error| format!("a decodable command failed to apply: {error}"))?;
-        let state = Cluster::decode(&cluster.encode());
+        let state = ClusterState::decode(&cluster.encode());
         if state.as_ref().ok() != Some(&cluster) {
             return Err(format!(
                 "applying {read:?} to {before:?} gave {applied:?}, but the new state changed in a round trip to {state:?}"
             ));
         }
     }
-    same(read.clone(), Command::decode(&read.encode()).ok())
+    check_round_trip(read.clone(), ClusterCommand::decode(&read.encode()).ok())
 }
 
-fn state(bytes: &[u8], _: &Good) -> Outcome {
-    Cluster::decode(bytes).map_or(Ok(false), |read| same(read.clone(), Cluster::decode(&read.encode()).ok()))
+fn state(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
+    ClusterState::decode(bytes).map_or(Ok(false), |read| check_round_trip(read.clone(), ClusterState::decode(&read.encode()).ok()))
 }
 
-fn hello(bytes: &[u8], good: &Good) -> Outcome {
-    let Ok(greeted) = good.greeting.read(NodeId(2), bytes, Level::FIRST) else { return Ok(false) };
+fn hello(bytes: &[u8], fixtures: &MessageFixtures) -> TargetResult {
+    let Ok(greeted) = fixtures.greeting.decode_hello(NodeId(2), bytes, ClusterVersion::FIRST) else { return Ok(false) };
     let (hello, leadership) = (greeted.hello, greeted.announced);
-    let _ = leadership.has(ShardId(u32::MAX)) || leadership.has(ShardId(3));
-    Ok(good.greeting.judge(&hello).is_ok())
+    let _ = leadership.leads_shard(ShardId(u32::MAX)) || leadership.leads_shard(ShardId(3));
+    Ok(fixtures.greeting.validate(&hello).is_ok())
 }
 
-impl Good {
+impl MessageFixtures {
     pub(super) fn new() -> Self {
         let cluster = cluster();
         let greeting = greeting(1);
-        let messages: Vec<(&'static str, Read, Vec<Vec<u8>>)> = vec![
+        let messages: Vec<(&'static str, MessageDecoder, Vec<Vec<u8>>)> = vec![
             ("header", header, vec![frame_header().encode().to_vec()]),
             ("heartbeat", heartbeat, heartbeats()),
             ("raft message", raft, raft_messages()),
@@ -191,44 +191,44 @@ impl Good {
             (
                 "refusal",
                 refusal,
-                vec![Refusal::Busy.encode().to_vec(), Refusal::Failed("no".to_owned()).encode().to_vec()],
+                vec![TransferRefusal::Busy.encode().to_vec(), TransferRefusal::Failed("no".to_owned()).encode().to_vec()],
             ),
             ("seal request", seal_request, vec![SealRequest { shard: ShardId(3) }.encode().to_vec()]),
             ("sealed", sealed, vec![seal_answer()]),
             ("append outcome", appended, outcomes()),
             ("node report", report, vec![NodeReport::default().encode().to_vec()]),
-            ("cluster command", command, commands(&cluster).iter().map(Command::encode).collect()),
+            ("cluster command", command, commands(&cluster).iter().map(ClusterCommand::encode).collect()),
             ("cluster state", state, vec![cluster.encode()]),
             (
                 "hello",
                 hello,
                 vec![
                     self::greeting(2)
-                        .ours(
+                        .encode_hello(
                             &Announcement::new(true, START, [ShardId(3), ShardId(9)]),
-                            &vec![Used { tenant: 7, node: NodeId(2), boot: Boot(1), bytes: 9 }],
-                            Level::ACCESS,
+                            &vec![TenantUsage { tenant: 7, node: NodeId(2), boot: BootId(1), bytes: 9 }],
+                            ClusterVersion::ACCESS,
                         )
                         .to_vec(),
                 ],
             ),
         ];
         let of_kind =
-            |(name, read, many): (&'static str, Read, Vec<Vec<u8>>)| many.into_iter().map(move |one| (name, read, one));
+            |(name, read, many): (&'static str, MessageDecoder, Vec<Vec<u8>>)| many.into_iter().map(move |one| (name, read, one));
         let messages = messages.into_iter().flat_map(of_kind).collect();
-        Self { messages, world: World::new(&mut Pen::new(stream(0, "frames"))), cluster, greeting }
+        Self { messages, world: FuzzDataSet::new(&mut Mutator::new(stream(0, "frames"))), cluster, greeting }
     }
 }
 
-fn frame_header() -> Header {
-    Header {
+fn frame_header() -> FrameHeader {
+    FrameHeader {
         from: NodeId(1),
         to: NodeId(2),
-        life: Life { boot: Boot(7), incarnation: 1 },
-        heard: Life { boot: Boot(7), incarnation: 1 },
+        life: LinkIncarnation { boot: BootId(7), incarnation: 1 },
+        heard: LinkIncarnation { boot: BootId(7), incarnation: 1 },
         sequence: 3,
-        lane: Lane::Bulk,
-        kind: Kind::Request,
+        lane: LinkPriority::Bulk,
+        kind: FrameKind::Request,
         code: 1,
         call: 9,
         message: 4,
@@ -253,7 +253,7 @@ fn raft_messages() -> Vec<Vec<u8>> {
         kind: EntryKind::Normal,
         payload: Bytes::from_static(payload),
     };
-    let message = |kind, entries, context: Bytes| Message {
+    let message = |kind, entries, context: Bytes| RaftMessage {
         kind,
         to: ReplicaId(2),
         from: ReplicaId(1),
@@ -270,15 +270,15 @@ fn raft_messages() -> Vec<Vec<u8>> {
     let append = message(MessageKind::Append, vec![entry(7, b""), entry(8, b"payload")], Bytes::new());
     let snapshot = message(MessageKind::Snapshot, Vec::new(), joint().encode());
     let vote = message(MessageKind::RequestVote, Vec::new(), Bytes::from_static(b"CampaignTransfer"));
-    [append, snapshot, vote].iter().map(Message::encode).collect()
+    [append, snapshot, vote].iter().map(RaftMessage::encode).collect()
 }
 
 fn joint() -> Members {
     let outgoing = BTreeSet::from([ReplicaId(1), ReplicaId(2), ReplicaId(3)]);
-    Members { outgoing, ..Members::of([ReplicaId(1), ReplicaId(2), ReplicaId(4)], [ReplicaId(5)]) }
+    Members { outgoing, ..Members::new([ReplicaId(1), ReplicaId(2), ReplicaId(4)], [ReplicaId(5)]) }
 }
 
-fn snapshot_manifest() -> Manifest {
+fn snapshot_manifest() -> SnapshotManifest {
     let segment = |from: u64, to: u64| SegmentMeta {
         from: Offset(from),
         to: Offset(to),
@@ -290,22 +290,22 @@ fn snapshot_manifest() -> Manifest {
         raw_bytes: 9_000,
     };
     let position = Position { index: Index(90), term: Term(3) };
-    Manifest { lease: 4, position, bytes: 1 << 20, hash: 5, segments: vec![segment(0, 99), segment(100, 4_000)] }
+    SnapshotManifest { lease: 4, position, bytes: 1 << 20, hash: 5, segments: vec![segment(0, 99), segment(100, 4_000)] }
 }
 
 fn chunks() -> Vec<Vec<u8>> {
     let chunk = |file| ChunkRequest { shard: ShardId(3), lease: 4, file, offset: 1 << 18, length: 1 << 18 };
-    let segment = File::Segment { from: Offset(0), to: Offset(99) };
-    vec![chunk(File::Snapshot).encode().to_vec(), chunk(segment).encode().to_vec()]
+    let segment = SnapshotFile::Segment { from: Offset(0), to: Offset(99) };
+    vec![chunk(SnapshotFile::Snapshot).encode().to_vec(), chunk(segment).encode().to_vec()]
 }
 
 fn seal_answer() -> Vec<u8> {
     let manifest = snapshot_manifest().encode().to_vec();
-    Sealed { end: Offset(4_001), manifest: Some(serde_bytes::ByteBuf::from(manifest)) }.encode().to_vec()
+    SealResponse { end: Offset(4_001), manifest: Some(serde_bytes::ByteBuf::from(manifest)) }.encode().to_vec()
 }
 
 fn outcomes() -> Vec<Vec<u8>> {
-    let verdict = |outcome| Verdict { key: Key(u128::MAX - 3), part: 1, outcome };
+    let verdict = |outcome| SubBatchResult { key: IdempotencyKey(u128::MAX - 3), part: 1, outcome };
     let applied = vec![
         verdict(Stored::Stored { first: Offset(7), rows: 3 }),
         verdict(Stored::Known { first: Offset(7) }),
@@ -317,86 +317,86 @@ fn outcomes() -> Vec<Vec<u8>> {
         .collect()
 }
 
-fn form() -> Command {
+fn form() -> ClusterCommand {
     let member = |node: u64| {
-        (NodeId(node), Member::new(StoreId(u128::from(node)), format!("10.0.0.{node}:4100"), String::new()))
+        (NodeId(node), ClusterMember::new(DataDirId(u128::from(node)), format!("10.0.0.{node}:4100"), String::new()))
     };
-    Command::Form { cluster: ClusterId(9), members: (1..=4).map(member).collect(), highest_replica: ReplicaId(4) }
+    ClusterCommand::Form { cluster: ClusterId(9), members: (1..=4).map(member).collect(), highest_replica: ReplicaId(4) }
 }
 
 /// Returns a cluster of four nodes with a replication factor of three.
-fn cluster() -> Cluster {
-    let mut cluster = Cluster::default();
-    let mut ids = ReplicaIds::after(ReplicaId(4));
+fn cluster() -> ClusterState {
+    let mut cluster = ClusterState::default();
+    let mut ids = ReplicaIdAllocator::after(ReplicaId(4));
     let nodes: BTreeSet<NodeId> = (1..=4).map(NodeId).collect();
     let map = plan_initial(&nodes, 4, 3, &mut ids);
-    for command in [form(), Command::PlaceShards { map }] {
+    for command in [form(), ClusterCommand::PlaceShards { map }] {
         let index = Index(cluster.applied().0 + 1);
         cluster.apply(index, &command.encode()).expect("the command is valid");
     }
     cluster
 }
 
-fn commands(cluster: &Cluster) -> Vec<Command> {
+fn commands(cluster: &ClusterState) -> Vec<ClusterCommand> {
     let (node, id) = (NodeId(4), millpond::placement::MoveId(1));
     let expects: Epoch = cluster.shards().epoch;
     let why = MoveReason::Requested;
     vec![
         form(),
-        Command::PlaceShards { map: cluster.shards().clone() },
-        Command::BeginMove { shard: ShardId(0), add: Some(node), remove: Some(NodeId(1)), why, expects },
-        Command::BeginMove { shard: ShardId::METADATA, add: None, remove: Some(NodeId(1)), why, expects },
-        Command::EndMove { id },
-        Command::CancelMove { id },
-        Command::ConfirmMove { id },
-        Command::AddNode {
+        ClusterCommand::PlaceShards { map: cluster.shards().clone() },
+        ClusterCommand::BeginMove { shard: ShardId(0), add: Some(node), remove: Some(NodeId(1)), why, expects },
+        ClusterCommand::BeginMove { shard: ShardId::METADATA, add: None, remove: Some(NodeId(1)), why, expects },
+        ClusterCommand::EndMove { id },
+        ClusterCommand::CancelMove { id },
+        ClusterCommand::ConfirmMove { id },
+        ClusterCommand::AddNode {
             node: NodeId(5),
-            store: StoreId(5),
+            store: DataDirId(5),
             address: "10.0.0.5:4100".to_owned(),
             zone: "b".to_owned(),
         },
-        Command::DrainNode { node },
-        Command::UndrainNode { node },
-        Command::RemoveNode { node },
-        Command::ReplaceStore { node, store: StoreId(44) },
-        Command::SetReplication { copies: 5 },
+        ClusterCommand::DrainNode { node },
+        ClusterCommand::UndrainNode { node },
+        ClusterCommand::RemoveNode { node },
+        ClusterCommand::ReplaceStore { node, store: DataDirId(44) },
+        ClusterCommand::SetReplication { copies: 5 },
     ]
 }
 
-fn greeting(node: u64) -> Greeting {
-    let fingerprint = Fingerprint { lasting: BTreeMap::from([("name".to_owned(), 7)]), founding: BTreeMap::new() };
+fn greeting(node: u64) -> Handshake {
+    let fingerprint = SettingsFingerprint { lasting: BTreeMap::from([("name".to_owned(), 7)]), founding: BTreeMap::new() };
     let initial = (1..=3).map(NodeId).collect();
-    let settings = Settings { node: NodeId(node), initial, fingerprint };
-    let identity = Identity { store: StoreId(u128::from(node)), node: NodeId(node), belongs: None };
-    Greeting::new(Formation::new(settings, identity), Boot(7), Arc::new(Build::default()))
+    let settings = FormationSettings { node: NodeId(node), initial, fingerprint };
+    let identity = NodeIdentity { store: DataDirId(u128::from(node)), node: NodeId(node), belongs: None };
+    Handshake::new(Formation::new(settings, identity), BootId(7), Arc::new(Build::default()))
 }
 
-pub(super) fn run(pen: &mut Pen, good: &Good, corpus: &[Vec<u8>], note: &mut Note) -> Outcome {
-    match pen.below(10) {
-        0 | 1 => link(pen, note),
-        2 | 3 => request(pen, good, note),
-        4 | 5 => partial(pen, good, note),
-        _ => message(pen, good, corpus, note),
+pub(super) fn run(mutator: &mut Mutator, fixtures: &MessageFixtures, corpus: &[Vec<u8>], current_input: &mut CurrentInput) -> TargetResult {
+    match mutator.below(10) {
+        0 | 1 => link(mutator, current_input),
+        2 | 3 => request(mutator, fixtures, current_input),
+        4 | 5 => partial(mutator, fixtures, current_input),
+        _ => message(mutator, fixtures, corpus, current_input),
     }
 }
 
-fn message(pen: &mut Pen, good: &Good, corpus: &[Vec<u8>], note: &mut Note) -> Outcome {
-    let (name, read, bytes) = &good.messages[pen.below(good.messages.len())];
+fn message(mutator: &mut Mutator, fixtures: &MessageFixtures, corpus: &[Vec<u8>], current_input: &mut CurrentInput) -> TargetResult {
+    let (name, read, bytes) = &fixtures.messages[mutator.below(fixtures.messages.len())];
     let mut bytes =
-        if corpus.is_empty() || pen.one_in(2) { bytes.clone() } else { corpus[pen.below(corpus.len())].clone() };
-    let others: Vec<&[u8]> = good.messages.iter().map(|(_, _, bytes)| bytes.as_slice()).collect();
-    if !pen.one_in(10) {
-        pen.damage(&mut bytes, WORDS, &others);
+        if corpus.is_empty() || mutator.one_in(2) { bytes.clone() } else { corpus[mutator.below(corpus.len())].clone() };
+    let others: Vec<&[u8]> = fixtures.messages.iter().map(|(_, _, bytes)| bytes.as_slice()).collect();
+    if !mutator.one_in(10) {
+        mutator.mutate(&mut bytes, WORDS, &others);
     }
-    note.input(name, &bytes);
-    read(&bytes, good)
+    current_input.input(name, &bytes);
+    read(&bytes, fixtures)
 }
 
-fn asked(pen: &mut Pen) -> Option<Query> {
-    let text = queries::drawn(pen);
+fn random_query(mutator: &mut Mutator) -> Option<Query> {
+    let text = queries::generate(mutator);
     let parameters =
         RangeParameters { start: START, end: START + LENGTH, step: Some(20 * SECOND), ..RangeParameters::default() };
-    match pen.below(5) {
+    match mutator.below(5) {
         0 => Query::patterns("{app=~\".+\"}", START, START + LENGTH, Some(20 * SECOND)).ok(),
         1 => {
             let parameters = FieldParameters { start: START, end: START + LENGTH, ..FieldParameters::default() };
@@ -407,52 +407,52 @@ fn asked(pen: &mut Pen) -> Option<Query> {
     }
 }
 
-fn damaged(pen: &mut Pen, bytes: &mut Vec<u8>, good: &Good) {
-    let others: Vec<&[u8]> = good.messages.iter().map(|(_, _, bytes)| bytes.as_slice()).collect();
-    pen.damage(bytes, WORDS, &others);
+fn damaged(mutator: &mut Mutator, bytes: &mut Vec<u8>, fixtures: &MessageFixtures) {
+    let others: Vec<&[u8]> = fixtures.messages.iter().map(|(_, _, bytes)| bytes.as_slice()).collect();
+    mutator.mutate(bytes, WORDS, &others);
 }
 
 /// Fuzzes a shard request.
-fn request(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
-    note.input("request", &[]);
-    let Some(query) = asked(pen) else { return Ok(false) };
+fn request(mutator: &mut Mutator, fixtures: &MessageFixtures, current_input: &mut CurrentInput) -> TargetResult {
+    current_input.input("request", &[]);
+    let Some(query) = random_query(mutator) else { return Ok(false) };
     let requests = query.requests(TENANT);
     let Some(request) = requests.first() else { return Ok(false) };
     let mut bytes = request.encode();
-    damaged(pen, &mut bytes, good);
-    note.input("request", &bytes);
+    damaged(mutator, &mut bytes, fixtures);
+    current_input.input("request", &bytes);
     let Ok(request) = ShardRequest::decode(&bytes) else { return Ok(false) };
-    same(request.clone(), ShardRequest::decode(&request.encode()).ok())?;
-    for view in &good.world.sealed {
+    check_round_trip(request.clone(), ShardRequest::decode(&request.encode()).ok())?;
+    for view in &fixtures.world.sealed {
         if let Some(partial) = scanned(&request, view)
             && let Ok(bytes) = partial.encode()
         {
-            same(partial, Partial::decode(&bytes).ok())?;
+            check_round_trip(partial, PartialResult::decode(&bytes).ok())?;
         }
     }
     Ok(true)
 }
 
-fn scanned(request: &ShardRequest, view: &View) -> Option<Partial> {
+fn scanned(request: &ShardRequest, view: &ShardView) -> Option<PartialResult> {
     let mut scan = Scan::new(request, view).ok()?;
     while scan.step().ok()? {}
     Some(scan.finish())
 }
 
 /// Fuzzes a partial result, and merges it with a valid one and with itself.
-fn partial(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
-    note.input("partial result", &[]);
-    let Some(query) = asked(pen) else { return Ok(false) };
-    let mut gather = Gather::new(query, TENANT);
+fn partial(mutator: &mut Mutator, fixtures: &MessageFixtures, current_input: &mut CurrentInput) -> TargetResult {
+    current_input.input("partial result", &[]);
+    let Some(query) = random_query(mutator) else { return Ok(false) };
+    let mut gather = ResultMerger::new(query, TENANT);
     let requests = gather.requests();
     let Some(request) = requests.first() else { return Ok(false) };
-    let Some(whole) = scanned(request, &good.world.open[pen.below(3)]) else { return Ok(false) };
+    let Some(whole) = scanned(request, &fixtures.world.unsealed[mutator.below(3)]) else { return Ok(false) };
     let Ok(mut bytes) = whole.encode() else { return Ok(false) };
-    damaged(pen, &mut bytes, good);
-    note.input("partial result", &bytes);
-    let Ok(part) = Partial::decode(&bytes) else { return Ok(false) };
+    damaged(mutator, &mut bytes, fixtures);
+    current_input.input("partial result", &bytes);
+    let Ok(part) = PartialResult::decode(&bytes) else { return Ok(false) };
     if let Ok(bytes) = part.encode() {
-        same(part.clone(), Partial::decode(&bytes).ok())?;
+        check_round_trip(part.clone(), PartialResult::decode(&bytes).ok())?;
     }
     for part in [whole, part.clone(), part] {
         if gather.add(0, part).is_err() {
@@ -460,7 +460,7 @@ fn partial(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
         }
     }
     if let Ok(answer) = gather.finish() {
-        let json = answer.to_json(Encoding::Folded, Took::default());
+        let json = answer.to_json(LabelEncoding::Folded, QueryTimings::default());
         serde_json::from_slice::<serde_json::Value>(&json)
             .map_err(|error| format!("the response is not valid JSON: {error}"))?;
     }
@@ -468,20 +468,20 @@ fn partial(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
 }
 
 /// The two ends of a link, whose frames are mutated in transit.
-struct Ends {
+struct LinkPair {
     links: [Link; 2],
     now: Duration,
     wires: [Vec<(Bytes, Bytes)>; 2],
-    taken: u64,
+    delivered: u64,
 }
 
-impl Ends {
+impl LinkPair {
     fn new() -> Self {
         let link = |at: u64| {
-            let life = Life { boot: Boot(7), incarnation: 1 };
-            Link::new(NodeId(at + 1), NodeId(2 - at), life, Bytes::from_static(b"hello"), LINK_CREDIT_BYTES)
+            let incarnation = LinkIncarnation { boot: BootId(7), incarnation: 1 };
+            Link::new(NodeId(at + 1), NodeId(2 - at), incarnation, Bytes::from_static(b"hello"), LINK_CREDIT_BYTES)
         };
-        Self { links: [link(0), link(1)], now: Duration::ZERO, wires: [Vec::new(), Vec::new()], taken: 0 }
+        Self { links: [link(0), link(1)], now: Duration::ZERO, wires: [Vec::new(), Vec::new()], delivered: 0 }
     }
 
     /// Handles an event at one end, along with the events that it triggers there.
@@ -493,21 +493,21 @@ impl Ends {
             for effect in effects {
                 match effect {
                     Effect::Send { header, payload } => self.wires[1 - at].push((header, payload)),
-                    Effect::Judge { life, .. } => events.push(Event::Judged { life, verdict: Ok(()) }),
-                    Effect::Request { life, call, body, .. } => {
-                        self.taken += 1;
+                    Effect::ValidateHello { incarnation, .. } => events.push(Event::HelloValidated { incarnation, verdict: Ok(()) }),
+                    Effect::Request { incarnation, call, body, .. } => {
+                        self.delivered += 1;
                         events.push(Event::Flush);
                         let fault = Fault::of(FaultCode::Overloaded);
                         let outcome = if body.len().is_multiple_of(3) { Err(fault) } else { Ok(body) };
-                        events.push(Event::Answer { life, call, outcome });
+                        events.push(Event::Response { incarnation, call, outcome });
                     }
-                    Effect::Raft(messages) => self.taken += messages.len() as u64,
-                    Effect::Answered { .. } => self.taken += 1,
+                    Effect::Raft(messages) => self.delivered += messages.len() as u64,
+                    Effect::CallCompleted { .. } => self.delivered += 1,
                     Effect::Changed(_)
                     | Effect::Restarted(_)
                     | Effect::Reconnect
                     | Effect::Dropped { .. }
-                    | Effect::Doubted
+                    | Effect::PeerUnresponsive
                     | Effect::Rejected(_) => {}
                 }
             }
@@ -520,17 +520,17 @@ impl Ends {
     }
 
     /// Generates a random local event at one end.
-    fn say(&mut self, pen: &mut Pen, at: usize) -> Result<(), String> {
-        let most = if pen.one_in(12) { 600_000 } else { 64 };
-        let body = Bytes::from(vec![b'x'; pen.below(most)]);
-        let event = match pen.below(6) {
+    fn random_event(&mut self, mutator: &mut Mutator, at: usize) -> Result<(), String> {
+        let most = if mutator.one_in(12) { 600_000 } else { 64 };
+        let body = Bytes::from(vec![b'x'; mutator.below(most)]);
+        let event = match mutator.below(6) {
             0 => Event::Call {
-                call: pen.draw(),
+                call: mutator.next_u64(),
                 method: Method::Scan,
                 body,
                 deadline: self.now + Duration::from_secs(2),
             },
-            1 => Event::Raft { shard: ShardId(3), message: body, control: pen.one_in(2) },
+            1 => Event::Raft { shard: ShardId(3), message: body, control: mutator.one_in(2) },
             2 => Event::Opened,
             3 => Event::Hello(body.slice(..body.len().min(1_000))),
             _ => Event::Tick,
@@ -540,24 +540,24 @@ impl Ends {
     }
 }
 
-fn changed(pen: &mut Pen, mut header: Header, mut payload: Bytes) -> (Header, Bytes) {
-    match pen.below(14) {
-        0 => header.sequence = pen.number(),
-        1 => header.life.incarnation = pen.number(),
-        2 => header.heard.incarnation = pen.number(),
-        3 => header.received = [pen.number(), pen.number()],
-        4 => header.sent = [pen.number(), pen.number()],
-        5 => (header.fragment, header.fragments) = (pen.number() as u32, pen.number() as u32),
-        6 => header.length = pen.number() as u32,
-        7 => (header.call, header.message) = (pen.number(), pen.number()),
-        8 => header.code = pen.number() as u8,
-        9 => header.kind = Kind::try_from(pen.below(6) as u8).unwrap_or(Kind::Grant),
-        10 => header.lane = if pen.one_in(2) { Lane::Control } else { Lane::Bulk },
-        11 => header.life.boot = Boot(pen.number()),
+fn mutate_frame(mutator: &mut Mutator, mut header: FrameHeader, mut payload: Bytes) -> (FrameHeader, Bytes) {
+    match mutator.below(14) {
+        0 => header.sequence = mutator.number(),
+        1 => header.life.incarnation = mutator.number(),
+        2 => header.heard.incarnation = mutator.number(),
+        3 => header.received = [mutator.number(), mutator.number()],
+        4 => header.sent = [mutator.number(), mutator.number()],
+        5 => (header.fragment, header.fragments) = (mutator.number() as u32, mutator.number() as u32),
+        6 => header.length = mutator.number() as u32,
+        7 => (header.call, header.message) = (mutator.number(), mutator.number()),
+        8 => header.code = mutator.number() as u8,
+        9 => header.kind = FrameKind::try_from(mutator.below(6) as u8).unwrap_or(FrameKind::Grant),
+        10 => header.lane = if mutator.one_in(2) { LinkPriority::Control } else { LinkPriority::Bulk },
+        11 => header.life.boot = BootId(mutator.number()),
         _ => {
             let mut bytes = payload.to_vec();
-            pen.damage(&mut bytes, WORDS, &[]);
-            if pen.one_in(2) {
+            mutator.mutate(&mut bytes, WORDS, &[]);
+            if mutator.one_in(2) {
                 (header.length, header.fragment, header.fragments) = (bytes.len() as u32, 0, 1);
             }
             payload = bytes.into();
@@ -566,31 +566,31 @@ fn changed(pen: &mut Pen, mut header: Header, mut payload: Bytes) -> (Header, By
     (header, payload)
 }
 
-fn link(pen: &mut Pen, note: &mut Note) -> Outcome {
-    let mut ends = Ends::new();
-    let mut told = Vec::new();
-    for round in 0..20 + pen.below(60) {
-        ends.now += Duration::from_millis(pen.below(400) as u64);
-        ends.say(pen, round % 2)?;
+fn link(mutator: &mut Mutator, current_input: &mut CurrentInput) -> TargetResult {
+    let mut ends = LinkPair::new();
+    let mut headers = Vec::new();
+    for round in 0..20 + mutator.below(60) {
+        ends.now += Duration::from_millis(mutator.below(400) as u64);
+        ends.random_event(mutator, round % 2)?;
         for to in 0..2 {
             for (header, payload) in std::mem::take(&mut ends.wires[to]) {
-                if pen.one_in(30) {
+                if mutator.one_in(30) {
                     continue;
                 }
                 let header =
-                    Header::decode(&header).map_err(|error| format!("the link sent an invalid header: {error}"))?;
+                    FrameHeader::decode(&header).map_err(|error| format!("the link sent an invalid header: {error}"))?;
                 // Let the link come up before mutating its frames.
                 let (header, payload) =
-                    if round > 6 && pen.one_in(5) { changed(pen, header, payload) } else { (header, payload) };
-                told.push(format!("{header:?}"));
-                if pen.one_in(20) {
-                    note.input("link", told[told.len().saturating_sub(8)..].join("\n").as_bytes());
+                    if round > 6 && mutator.one_in(5) { mutate_frame(mutator, header, payload) } else { (header, payload) };
+                headers.push(format!("{header:?}"));
+                if mutator.one_in(20) {
+                    current_input.input("link", headers[headers.len().saturating_sub(8)..].join("\n").as_bytes());
                     ends.step(to, Event::Frame { header: header.clone(), payload: payload.clone() })?;
                 }
-                note.input("link", told[told.len().saturating_sub(8)..].join("\n").as_bytes());
+                current_input.input("link", headers[headers.len().saturating_sub(8)..].join("\n").as_bytes());
                 ends.step(to, Event::Frame { header, payload })?;
             }
         }
     }
-    Ok(ends.taken > 0)
+    Ok(ends.delivered > 0)
 }

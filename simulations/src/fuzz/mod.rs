@@ -2,10 +2,10 @@
 //! module is unchanged. To keep a finding longer, add a regression test next to the fix.
 //!
 //! The fuzzer is not coverage-guided. It generates valid structured inputs and mutates them in a few places, so that they get past the
-//! first validation. [`Tried`] reports whether each input was accepted. Besides the absence of panics, every target checks the properties
+//! first validation. [`InputResult`] reports whether each input was accepted. Besides the absence of panics, every target checks the properties
 //! described in its module.
 //!
-//! The caller is responsible for enforcing [`Target::time_max`].
+//! The caller is responsible for enforcing [`FuzzTarget::time_max`].
 
 mod blocks;
 mod disk;
@@ -14,31 +14,31 @@ mod frames;
 mod lines;
 mod params;
 mod parser;
-mod pen;
+mod mutator;
 mod protocols;
 mod push;
 mod queries;
 mod reader;
 mod scan;
-mod sums;
-mod world;
+mod checksums;
+mod data_set;
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 use std::time::Duration;
 
-use millpond_actors::testbed::dialect::Dialect;
+use millpond_actors::testbed::encoders::WireProtocol;
 
-use crate::draw::stream;
-use pen::Pen;
+use crate::generator::stream;
+use mutator::Mutator;
 
 /// Maximum bytes of an input to print with a finding.
 const SHOWN_BYTES_MAX: usize = 4_096;
 
 /// A fuzz target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
+pub enum FuzzTarget {
     /// LogQL text. Parsed queries round-trip through printing, and error positions are within the text.
     Parser,
     /// Queries over unusual records. The result does not depend on sealing or on the order of shards.
@@ -58,10 +58,10 @@ pub enum Target {
     /// Log files and bodies in common formats. Parsing does not depend on chunk boundaries and loses no fields.
     Reader,
     /// Bodies and streams of another ingest protocol. They round-trip, and parsing does not depend on chunk boundaries.
-    Protocol(&'static str, Dialect),
+    Protocol(&'static str, WireProtocol),
 }
 
-impl Target {
+impl FuzzTarget {
     pub const ALL: [Self; 17] = [
         Self::Parser,
         Self::Evaluator,
@@ -72,14 +72,14 @@ impl Target {
         Self::Blocks,
         Self::Scan,
         Self::Reader,
-        Self::Protocol("otlp", Dialect::Otlp),
-        Self::Protocol("elasticsearch", Dialect::Elasticsearch),
-        Self::Protocol("syslog", Dialect::Syslog),
-        Self::Protocol("forward", Dialect::Forward),
-        Self::Protocol("splunk", Dialect::Splunk),
-        Self::Protocol("journald", Dialect::Journald),
-        Self::Protocol("datadog", Dialect::Datadog),
-        Self::Protocol("gelf", Dialect::Gelf),
+        Self::Protocol("otlp", WireProtocol::Otlp),
+        Self::Protocol("elasticsearch", WireProtocol::Elasticsearch),
+        Self::Protocol("syslog", WireProtocol::Syslog),
+        Self::Protocol("forward", WireProtocol::Forward),
+        Self::Protocol("splunk", WireProtocol::Splunk),
+        Self::Protocol("journald", WireProtocol::Journald),
+        Self::Protocol("datadog", WireProtocol::Datadog),
+        Self::Protocol("gelf", WireProtocol::Gelf),
     ];
 
     /// Returns the target's name on the command line.
@@ -99,7 +99,7 @@ impl Target {
     }
 
     /// Looks up a target by name.
-    pub fn of(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|target| target.name() == name)
     }
 
@@ -124,18 +124,18 @@ impl Target {
 
 /// The result of an input that passed all checks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tried {
+pub struct InputResult {
     /// The kind of input, for statistics.
     pub kind: &'static str,
     /// Whether the code under test accepted the input.
-    pub taken: bool,
+    pub accepted: bool,
     pub input: Vec<u8>,
 }
 
-impl Tried {
+impl InputResult {
     /// Turns this result into a finding with the given description.
     pub fn finding(self, what: &str) -> Finding {
-        Finding { what: format!("{}: {what}", self.kind), input: shown(&self.input), bytes: self.input }
+        Finding { what: format!("{}: {what}", self.kind), input: printable(&self.input), bytes: self.input }
     }
 }
 
@@ -152,50 +152,50 @@ pub struct Finding {
 
 /// The current input and its kind. It is recorded before it is run, so that a panic can be reported with it.
 #[derive(Debug, Default)]
-struct Note {
+struct CurrentInput {
     kind: &'static str,
     input: Vec<u8>,
 }
 
-impl Note {
+impl CurrentInput {
     fn input(&mut self, kind: &'static str, input: &[u8]) {
         self.kind = kind;
         self.input.clear();
         self.input.extend_from_slice(input);
     }
 
-    fn tried(self, taken: bool) -> Tried {
-        Tried { kind: self.kind, taken, input: self.input }
+    fn into_result(self, accepted: bool) -> InputResult {
+        InputResult { kind: self.kind, accepted, input: self.input }
     }
 }
 
 /// Whether a target accepted its input, or a description of the failed check.
-type Outcome = Result<bool, String>;
+type TargetResult = Result<bool, String>;
 
 /// Runs inputs of one target, and caches the fixtures that they share.
 #[derive(Debug)]
 pub struct Fuzzer {
-    target: Target,
+    target: FuzzTarget,
     /// Additional valid inputs to mutate.
     corpus: Vec<Vec<u8>>,
-    frames: Option<frames::Good>,
-    disk: Option<disk::Good>,
-    worlds: Option<world::Worlds>,
+    frames: Option<frames::MessageFixtures>,
+    disk: Option<disk::DiskFixtures>,
+    worlds: Option<data_set::CachedDataSet>,
 }
 
 thread_local! {
     /// The message and location of this thread's last panic.
-    static SAID: RefCell<Option<String>> = const { RefCell::new(None) };
+    static LAST_PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 /// Installs a hook that records panics on the fuzz thread instead of printing them, because some are expected and caught.
-fn hear_panics() {
+fn install_panic_hook() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let before = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             if std::thread::current().name() == Some(THREAD) {
-                SAID.with_borrow_mut(|said| *said = Some(panic.to_string()));
+                LAST_PANIC.with_borrow_mut(|message| *message = Some(panic.to_string()));
             } else {
                 before(panic);
             }
@@ -208,44 +208,44 @@ pub const THREAD: &str = "fuzz";
 
 impl Fuzzer {
     /// Creates a fuzzer. `corpus` holds additional valid inputs, and changes which inputs are generated.
-    pub fn new(target: Target, corpus: Vec<Vec<u8>>) -> Self {
-        hear_panics();
+    pub fn new(target: FuzzTarget, corpus: Vec<Vec<u8>>) -> Self {
+        install_panic_hook();
         Self { target, corpus, frames: None, disk: None, worlds: None }
     }
 
     /// Generates and runs one input. Call this on a thread named [`THREAD`] with the same stack size as a node's threads.
-    pub fn run(&mut self, number: u64) -> Result<Tried, Finding> {
-        let mut note = Note::default();
-        let mut pen = Pen::new(stream(number, self.target.name()));
-        let ran = catch_unwind(AssertUnwindSafe(|| self.outcome(number, &mut pen, &mut note)));
+    pub fn run(&mut self, number: u64) -> Result<InputResult, Finding> {
+        let mut current_input = CurrentInput::default();
+        let mut mutator = Mutator::new(stream(number, self.target.name()));
+        let ran = catch_unwind(AssertUnwindSafe(|| self.outcome(number, &mut mutator, &mut current_input)));
         let what = match ran {
-            Ok(Ok(taken)) => return Ok(note.tried(taken)),
+            Ok(Ok(accepted)) => return Ok(current_input.into_result(accepted)),
             Ok(Err(what)) => what,
-            Err(_) => SAID.take().unwrap_or_else(|| "a panic in another thread".to_owned()),
+            Err(_) => LAST_PANIC.take().unwrap_or_else(|| "a panic in another thread".to_owned()),
         };
         // The failure may have left the cached fixtures in an inconsistent state.
         (self.frames, self.disk, self.worlds) = (None, None, None);
-        Err(note.tried(false).finding(&what))
+        Err(current_input.into_result(false).finding(&what))
     }
 
-    fn outcome(&mut self, number: u64, pen: &mut Pen, note: &mut Note) -> Outcome {
+    fn outcome(&mut self, number: u64, mutator: &mut Mutator, current_input: &mut CurrentInput) -> TargetResult {
         match self.target {
-            Target::Parser => parser::run(pen, &self.corpus, note),
-            Target::Evaluator => evaluator::run(number, pen, &mut self.worlds, note),
-            Target::Push => push::run(pen, &self.corpus, note),
-            Target::Params => params::run(pen, &self.corpus, note),
-            Target::Frames => frames::run(pen, self.frames.get_or_insert_with(frames::Good::new), &self.corpus, note),
-            Target::Disk => disk::run(pen, self.disk.get_or_insert_with(disk::Good::new), &self.corpus, note),
-            Target::Blocks => blocks::run(pen, note),
-            Target::Scan => scan::run(pen, note),
-            Target::Protocol(_, dialect) => protocols::run(pen, dialect, &self.corpus, note),
-            Target::Reader => reader::run(pen, &self.corpus, note),
+            FuzzTarget::Parser => parser::run(mutator, &self.corpus, current_input),
+            FuzzTarget::Evaluator => evaluator::run(number, mutator, &mut self.worlds, current_input),
+            FuzzTarget::Push => push::run(mutator, &self.corpus, current_input),
+            FuzzTarget::Params => params::run(mutator, &self.corpus, current_input),
+            FuzzTarget::Frames => frames::run(mutator, self.frames.get_or_insert_with(frames::MessageFixtures::new), &self.corpus, current_input),
+            FuzzTarget::Disk => disk::run(mutator, self.disk.get_or_insert_with(disk::DiskFixtures::new), &self.corpus, current_input),
+            FuzzTarget::Blocks => blocks::run(mutator, current_input),
+            FuzzTarget::Scan => scan::run(mutator, current_input),
+            FuzzTarget::Protocol(_, dialect) => protocols::run(mutator, dialect, &self.corpus, current_input),
+            FuzzTarget::Reader => reader::run(mutator, &self.corpus, current_input),
         }
     }
 }
 
 /// Formats an input for printing. Binary data is escaped, and long inputs are truncated.
-fn shown(input: &[u8]) -> String {
+fn printable(input: &[u8]) -> String {
     let part = &input[..input.len().min(SHOWN_BYTES_MAX)];
     let text = match std::str::from_utf8(part) {
         Ok(text) if !text.chars().any(|c| c.is_control() && c != '\n') => text.to_owned(),

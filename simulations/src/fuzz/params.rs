@@ -2,19 +2,19 @@
 //! and give valid JSON for an empty result. Timestamps must round-trip, and durations must be positive.
 
 use millpond::id::ShardId;
-use millpond::protocol::{BodyKind, Encoding as ContentEncoding};
-use millpond::query::answer::{Encoding, Took, tail_frame};
+use millpond::protocol::{BodyKind, ContentEncoding as ContentEncoding};
+use millpond::query::responses::{LabelEncoding, QueryTimings, tail_frame};
 use millpond::query::error::QueryError;
-use millpond::query::merge::Gather;
+use millpond::query::merge::ResultMerger;
 use millpond::query::overview::{FieldParameters, VolumeParameters};
-use millpond::query::plan::{self, Direction, Query, RangeParameters, ShardRequest, StreamsWant};
+use millpond::query::plan::{self, Direction, Query, RangeParameters, ShardRequest, StreamsResultKind};
 use millpond::query::time::{parse_duration, parse_time};
-use millpond_actors::listeners::http::common::params::{Params, parse_shard};
-use millpond_actors::moment;
+use millpond_actors::listeners::http::common::params::{RequestParams, parse_shard};
+use millpond_actors::timestamp;
 
-use super::pen::Pen;
-use super::world::TENANT;
-use super::{Note, Outcome, queries};
+use super::mutator::Mutator;
+use super::data_set::TENANT;
+use super::{CurrentInput, TargetResult, queries};
 
 const NAMES: &[&str] = &[
     "query",
@@ -111,40 +111,40 @@ const WORDS: &[&[u8]] = &[
     b"9",
 ];
 
-pub(super) fn run(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome {
-    match pen.below(8) {
-        0 => moments(pen, note),
-        1 => headers(pen, note),
-        _ => form(pen, corpus, note),
+pub(super) fn run(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut CurrentInput) -> TargetResult {
+    match mutator.below(8) {
+        0 => timestamps(mutator, current_input),
+        1 => headers(mutator, current_input),
+        _ => form(mutator, corpus, current_input),
     }
 }
 
-fn damaged(pen: &mut Pen, text: &str) -> String {
+fn damaged(mutator: &mut Mutator, text: &str) -> String {
     let mut bytes = text.as_bytes().to_vec();
-    if !pen.one_in(4) {
-        pen.damage(&mut bytes, WORDS, &[b"2023-11-14T22:13:20.123456789+01:00", b"1h30m5s"]);
+    if !mutator.one_in(4) {
+        mutator.mutate(&mut bytes, WORDS, &[b"2023-11-14T22:13:20.123456789+01:00", b"1h30m5s"]);
     }
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
 /// Fuzzes the API and CLI parsers for timestamps and durations.
-fn moments(pen: &mut Pen, note: &mut Note) -> Outcome {
-    let text = pen.pick(VALUES);
-    let text = damaged(pen, text);
-    note.input("timestamp", text.as_bytes());
+fn timestamps(mutator: &mut Mutator, current_input: &mut CurrentInput) -> TargetResult {
+    let text = mutator.pick(VALUES);
+    let text = damaged(mutator, text);
+    current_input.input("timestamp", text.as_bytes());
     let nanoseconds = parse_time("t", &text);
-    let shown = |time: i64| moment::parse(&moment::format(time));
+    let shown = |time: i64| timestamp::parse(&timestamp::format(time));
     if let Ok(time) = nanoseconds
         && time > i64::MIN + 1_000_000
         && shown(time) != Some(time - time.rem_euclid(1_000_000))
     {
-        return Err(format!("{time} is formatted as {:?}, which parses as {:?}", moment::format(time), shown(time)));
+        return Err(format!("{time} is formatted as {:?}, which parses as {:?}", timestamp::format(time), shown(time)));
     }
     let duration = parse_duration("d", &text);
     if duration.as_ref().is_ok_and(|duration| *duration <= 0) {
         return Err(format!("accepted the non-positive duration {duration:?}"));
     }
-    let other = moment::parse_duration(&text);
+    let other = timestamp::parse_duration(&text);
     if other.as_ref().is_ok_and(std::time::Duration::is_zero) {
         return Err("the CLI parser accepted a zero duration".to_owned());
     }
@@ -152,11 +152,11 @@ fn moments(pen: &mut Pen, note: &mut Note) -> Outcome {
     if shard.as_ref().is_ok_and(|ShardId(shard)| *shard >= 16) {
         return Err(format!("accepted {shard:?}, but there are only 16 shards"));
     }
-    Ok(nanoseconds.is_ok() || duration.is_ok() || other.is_ok() || moment::parse(&text).is_some() || shard.is_ok())
+    Ok(nanoseconds.is_ok() || duration.is_ok() || other.is_ok() || timestamp::parse(&text).is_some() || shard.is_ok())
 }
 
-fn headers(pen: &mut Pen, note: &mut Note) -> Outcome {
-    let text = pen.pick(&[
+fn headers(mutator: &mut Mutator, current_input: &mut CurrentInput) -> TargetResult {
+    let text = mutator.pick(&[
         "application/json",
         "application/x-protobuf",
         "application/x-ndjson; charset=utf-8",
@@ -168,8 +168,8 @@ fn headers(pen: &mut Pen, note: &mut Note) -> Outcome {
         " Snappy ",
         "gzip, zstd",
     ]);
-    let text = damaged(pen, text);
-    note.input("header", text.as_bytes());
+    let text = damaged(mutator, text);
+    current_input.input("header", text.as_bytes());
     let (push, records) = (BodyKind::of_push(Some(&text)), BodyKind::of_records(Some(&text)));
     let encoding = ContentEncoding::from_header(Some(&text));
     for error in [push.as_ref().err(), records.as_ref().err(), encoding.as_ref().err()].into_iter().flatten() {
@@ -181,35 +181,35 @@ fn headers(pen: &mut Pen, note: &mut Note) -> Outcome {
     Ok(push.is_ok() || records.is_ok() || encoding.is_ok())
 }
 
-fn percent_encoded(pen: &mut Pen, text: &str) -> String {
-    let all = pen.one_in(4);
+fn percent_encoded(mutator: &mut Mutator, text: &str) -> String {
+    let all = mutator.one_in(4);
     let plain = |byte: u8| !all && (byte.is_ascii_alphanumeric() || b"-._~{}()[]|,:/".contains(&byte));
     text.bytes().map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
 }
 
-fn form(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome {
-    let pairs: Vec<(String, String)> = (0..1 + pen.below(8))
+fn form(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut CurrentInput) -> TargetResult {
+    let pairs: Vec<(String, String)> = (0..1 + mutator.below(8))
         .map(|_| {
-            let name = pen.pick(NAMES);
+            let name = mutator.pick(NAMES);
             let value = match name {
-                "query" => queries::text(pen, corpus).1,
-                _ if pen.one_in(6) => pen.number().to_string(),
-                _ => pen.pick(VALUES).to_owned(),
+                "query" => queries::text(mutator, corpus).1,
+                _ if mutator.one_in(6) => mutator.number().to_string(),
+                _ => mutator.pick(VALUES).to_owned(),
             };
             (name.to_owned(), value)
         })
         .collect();
     let encoded: Vec<String> = pairs
         .iter()
-        .map(|(name, value)| format!("{}={}", percent_encoded(pen, name), percent_encoded(pen, value)))
+        .map(|(name, value)| format!("{}={}", percent_encoded(mutator, name), percent_encoded(mutator, value)))
         .collect();
     let mut text = encoded.join("&");
-    if pen.one_in(3) {
-        text = damaged(pen, &text);
-        note.input("mutated form", text.as_bytes());
+    if mutator.one_in(3) {
+        text = damaged(mutator, &text);
+        current_input.input("mutated form", text.as_bytes());
     } else {
-        note.input("form", text.as_bytes());
-        let Ok(params) = Params::of_url(Some(&text)) else {
+        current_input.input("form", text.as_bytes());
+        let Ok(params) = RequestParams::from_query(Some(&text)) else {
             return Err("correctly encoded parameters failed to parse".to_owned());
         };
         for (name, _) in &pairs {
@@ -220,26 +220,26 @@ fn form(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome {
             }
         }
     }
-    let Ok(params) = Params::of_url(Some(&text)) else { return Ok(false) };
-    let questions = questions(pen, &params);
-    let mut taken = false;
+    let Ok(params) = RequestParams::from_query(Some(&text)) else { return Ok(false) };
+    let questions = questions(mutator, &params);
+    let mut accepted = false;
     for question in questions.into_iter().flatten() {
-        travels(&question)?;
-        taken = true;
+        check_round_trip(&question)?;
+        accepted = true;
     }
     // Also check the parameters that a tail uses, and its frame encoding.
     let tail = plan::parse(params.get("query").unwrap_or_default()).is_ok()
         && params.number("limit").and_then(plan::limit).is_ok();
-    let _ = tail_frame(&[], Encoding::Categorized);
-    Ok(taken || tail)
+    let _ = tail_frame(&[], LabelEncoding::Categorized);
+    Ok(accepted || tail)
 }
 
 /// Builds every kind of query from the parameters, as the HTTP handlers do.
-fn questions(pen: &mut Pen, params: &Params) -> Vec<Result<Query, QueryError>> {
+fn questions(mutator: &mut Mutator, params: &RequestParams) -> Vec<Result<Query, QueryError>> {
     let time = |name: &str, default: i64| params.get(name).map_or(Ok(default), |text| parse_time(name, text));
-    let now = 1_700_000_000_000_000_000 + (pen.number() & 0xffff_ffff).cast_signed();
+    let now = 1_700_000_000_000_000_000 + (mutator.number() & 0xffff_ffff).cast_signed();
     let query = params.get("query").unwrap_or_default();
-    let asked = || {
+    let request = || {
         let end = time("end", now)?;
         let since = params.get("since").map_or(Ok(3_600_000_000_000), |text| parse_duration("since", text))?;
         let step = params.get("step").map(|text| parse_duration("step", text)).transpose()?;
@@ -251,8 +251,8 @@ fn questions(pen: &mut Pen, params: &Params) -> Vec<Result<Query, QueryError>> {
             params.number("line_limit")?,
         ))
     };
-    let (start, end, step, limit, line_limit) = match asked() {
-        Ok(asked) => asked,
+    let (start, end, step, limit, line_limit) = match request() {
+        Ok(request) => request,
         Err(error) => return vec![Err(error)],
     };
     let direction = if params.flag("partial") == Ok(true) { Direction::Forward } else { Direction::Backward };
@@ -265,8 +265,8 @@ fn questions(pen: &mut Pen, params: &Params) -> Vec<Result<Query, QueryError>> {
     vec![
         Query::range(query, RangeParameters { start, end, step, limit, direction }),
         time("time", now).and_then(|time| Query::instant(query, time)),
-        Query::streams(StreamsWant::Series, &selectors, start, end),
-        Query::streams(StreamsWant::Values(query.to_owned()), &selectors, start, end),
+        Query::streams(StreamsResultKind::Series, &selectors, start, end),
+        Query::streams(StreamsResultKind::Values(query.to_owned()), &selectors, start, end),
         Query::stats(query, start, end),
         volume(false, true),
         volume(true, false),
@@ -277,8 +277,8 @@ fn questions(pen: &mut Pen, params: &Params) -> Vec<Result<Query, QueryError>> {
     ]
 }
 
-fn travels(query: &Query) -> Result<(), String> {
-    let gather = Gather::new(query.clone(), TENANT);
+fn check_round_trip(query: &Query) -> Result<(), String> {
+    let gather = ResultMerger::new(query.clone(), TENANT);
     for request in gather.requests() {
         let read = ShardRequest::decode(&request.encode());
         if read.as_ref() != Ok(&request) {
@@ -286,7 +286,7 @@ fn travels(query: &Query) -> Result<(), String> {
         }
     }
     let Ok(answer) = gather.finish() else { return Ok(()) };
-    let json = answer.to_json(Encoding::Folded, Took::default());
+    let json = answer.to_json(LabelEncoding::Folded, QueryTimings::default());
     serde_json::from_slice::<serde_json::Value>(&json)
         .map(|_| ())
         .map_err(|error| format!("the response is not valid JSON: {error}"))

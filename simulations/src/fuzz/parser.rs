@@ -5,13 +5,13 @@ use millpond::limits::QUERY_TEXT_BYTES_MAX;
 use millpond::query::error::{ParseCause, QueryError};
 use millpond::query::{parser, plan};
 
-use super::pen::Pen;
+use super::mutator::Mutator;
 use super::queries;
-use super::{Note, Outcome};
+use super::{CurrentInput, TargetResult};
 
-pub(super) fn run(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome {
-    let (kind, text) = queries::text(pen, corpus);
-    note.input(kind, text.as_bytes());
+pub(super) fn run(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut CurrentInput) -> TargetResult {
+    let (kind, text) = queries::text(mutator, corpus);
+    current_input.input(kind, text.as_bytes());
     selector(&text)?;
     let compiled = plan::parse(&text);
     let expr = match parser::parse(&text) {
@@ -20,7 +20,7 @@ pub(super) fn run(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome
             if compiled.as_ref() != Err(&error) {
                 return Err(format!("the parser rejects the query ({error}), but the planner returns {compiled:?}"));
             }
-            return points_inside(&text, &error).map(|()| false);
+            return check_error_position(&text, &error).map(|()| false);
         }
     };
     let printed = expr.to_string();
@@ -34,7 +34,7 @@ pub(super) fn run(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome
     match compiled {
         Ok(same) if same == expr => Ok(true),
         Ok(other) => Err(format!("the planner parses a different query: {other:?}")),
-        Err(error) => points_inside(&text, &error).map(|()| true),
+        Err(error) => check_error_position(&text, &error).map(|()| true),
     }
 }
 
@@ -49,12 +49,12 @@ fn selector(text: &str) -> Result<(), String> {
                 other => Err(format!("the selector prints as {printed:?}, which parses as {other:?}")),
             }
         }
-        Err(error) => points_inside(text, &error),
+        Err(error) => check_error_position(text, &error),
     }
 }
 
 /// Checks that the error points to a character of the text, or just past the end of a line.
-fn points_inside(text: &str, error: &QueryError) -> Result<(), String> {
+fn check_error_position(text: &str, error: &QueryError) -> Result<(), String> {
     let QueryError::Parse { line, column, .. } = error else {
         return Err(format!("expected a parse error, got {error:?}"));
     };

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millpond::protocol::{
-    Acceptance, BodyKind, Chunk, Encoding, Framer, Framing, GelfDatagrams, Outline, Preset, decode, forward, inflate,
+    TimestampBounds, BodyKind, FluentChunk, ContentEncoding, Framer, Framing, GelfReassembler, MessageScanner, DecodeOptions, decode, forward, decompress,
     syslog,
 };
-use millpond_actors::testbed::dialect::{Dialect, Sample};
+use millpond_actors::testbed::encoders::{WireProtocol, SampleRecord};
 
-use super::pen::Pen;
+use super::mutator::Mutator;
 use super::push::{self, NOW};
-use super::{Note, Outcome};
+use super::{CurrentInput, TargetResult};
 
-const ACCEPTANCE: Acceptance = Acceptance { now: NOW, latest: NOW, oldest: None };
+const ACCEPTANCE: TimestampBounds = TimestampBounds { now: NOW, latest: NOW, oldest: None };
 const TEXTS: &[&str] = &[
     "GET / 200",
     "",
@@ -27,7 +27,7 @@ const TEXTS: &[&str] = &[
     " 12 <3>",
     "-",
 ];
-const WORDS: &[&[u8]] = &[
+const TOKENS: &[&[u8]] = &[
     b"{",
     b"}",
     b"[",
@@ -61,7 +61,7 @@ const WORDS: &[&[u8]] = &[
     b"{\"arrayValue\":{\"values\":[",
 ];
 
-/// Bodies that use protocol features that `Dialect` does not produce.
+/// Bodies that use protocol features that `WireProtocol` does not produce.
 const RICH: &[(BodyKind, &[u8])] = &[
     (BodyKind::OtlpProtobuf, b"\x0a\x3b\x12\x39\x0a\x03\x0a\x01s\x12\x32\x10\x0d\x4a\x02\xab\xcd\x45\x01\0\0\0\x2a\x11\x2a\x0f\x0a\x02\x10\x01\x0a\x09\x21\0\0\0\0\0\0\xf8\x3f\x32\x12\x0a\x01k\x12\x0d\x32\x0b\x0a\x09\x0a\x01a\x12\x04\x3a\x02\xff\x00"),
     (BodyKind::OtlpJson, br#"{"resourceLogs":[{"scopeLogs":[{"scope":{"name":"s"},"logRecords":[{"severityNumber":9,"traceId":"AB","body":{"arrayValue":{"values":[{"intValue":"1"},{}]}},"attributes":[{"key":"k","value":{"kvlistValue":{"values":[{"key":"a","value":{"doubleValue":"NaN"}}]}}}]}]}]}]}"#),
@@ -77,28 +77,28 @@ const RICH: &[(BodyKind, &[u8])] = &[
     (BodyKind::Forward, b"\x94\xa1t\xce\x65\0\0\0\x82\xa3log\xa1x\xa1k\x81\x01\x93\xca\x3f\xc0\0\0\xd0\xff\xd4\x01\x02\x81\xa5chunk\xa1c\xc0\x92\xa1t\x91\x92\x92\xd7\0\x65\0\0\0\0\0\0\x01\x80\x80\x96\xa4PING\xa1h\xa1s\xa1d\xa0\xa0"),
 ];
 
-fn samples(pen: &mut Pen) -> Vec<Sample<'static>> {
-    let count = 1 + pen.below(5);
+fn samples(mutator: &mut Mutator) -> Vec<SampleRecord<'static>> {
+    let count = 1 + mutator.below(5);
     let sample = |at: i64| {
-        let fields = ["a", "b", "c"].into_iter().take(pen.below(4)).map(|name| (name, pen.pick(TEXTS))).collect();
-        Sample { time: NOW + at * 1_001_000, service: pen.pick(&["api", "db-1"]), text: pen.pick(TEXTS), fields }
+        let fields = ["a", "b", "c"].into_iter().take(mutator.below(4)).map(|name| (name, mutator.pick(TEXTS))).collect();
+        SampleRecord { time: NOW + at * 1_001_000, service: mutator.pick(&["api", "db-1"]), text: mutator.pick(TEXTS), fields }
     };
     (0..).take(count).map(sample).collect()
 }
 
-fn as_written(kind: BodyKind, body: &Bytes, samples: &[Sample<'_>]) -> Result<(), String> {
-    let intake = decode(kind, body, &ACCEPTANCE, &Preset::default()).map_err(|error| error.to_string())?;
-    let is_there = |sample: &Sample<'_>| {
-        let streams = intake.streams.iter().filter(|stream| stream.labels.get("service_name") == Some(sample.service));
+fn check_round_trip(kind: BodyKind, body: &Bytes, samples: &[SampleRecord<'_>]) -> Result<(), String> {
+    let decoded = decode(kind, body, &ACCEPTANCE, &DecodeOptions::default()).map_err(|error| error.to_string())?;
+    let is_there = |sample: &SampleRecord<'_>| {
+        let streams = decoded.streams.iter().filter(|stream| stream.labels.get("service_name") == Some(sample.service));
         streams.flat_map(|stream| &stream.records).any(|record| {
             let has = |(name, value): &(&str, &str)| record.metadata.contains(&((*name).into(), (*value).into()));
             record.timestamp == sample.time && record.line.as_str() == sample.text && sample.fields.iter().all(has)
         })
     };
-    if intake.accepted == samples.len() && samples.iter().all(is_there) {
+    if decoded.accepted == samples.len() && samples.iter().all(is_there) {
         Ok(())
     } else {
-        Err(format!("{samples:?} decoded as {intake:?}"))
+        Err(format!("{samples:?} decoded as {decoded:?}"))
     }
 }
 
@@ -117,8 +117,8 @@ fn ends(framing: Framing, stream: &[u8], piece: usize) -> (Vec<usize>, bool) {
     }
 }
 
-fn as_stream(pen: &mut Pen, framing: Framing, body: &Bytes) -> Result<(), String> {
-    let (cut, whole) = (ends(framing, body, 1 + pen.below(40)), ends(framing, body, body.len()));
+fn check_framing(mutator: &mut Mutator, framing: Framing, body: &Bytes) -> Result<(), String> {
+    let (cut, whole) = (ends(framing, body, 1 + mutator.below(40)), ends(framing, body, body.len()));
     if cut != whole {
         return Err(format!("the messages end at {whole:?}, but at {cut:?} when fed in chunks"));
     }
@@ -129,11 +129,11 @@ fn as_stream(pen: &mut Pen, framing: Framing, body: &Bytes) -> Result<(), String
                 .then_some(())
                 .ok_or("the datagram was not framed as exactly one message")?;
         }
-        Framing::Gelf => as_chunks(pen, body)?,
+        Framing::Gelf => check_gelf_chunks(mutator, body)?,
         Framing::Forward => {
             for start in [0].into_iter().chain(whole.0).take(8) {
                 drop((forward::handling(&body[start..]), forward::Ping::read(&body.slice(start..))));
-                as_chunk(pen, &body.slice(start..))?;
+                check_fluent_chunk(mutator, &body.slice(start..))?;
             }
         }
         Framing::Journal | Framing::JsonLines => {}
@@ -142,39 +142,39 @@ fn as_stream(pen: &mut Pen, framing: Framing, body: &Bytes) -> Result<(), String
 }
 
 /// Checks that incremental parsing of a Fluent message agrees with the framer, and that its pieces can be decoded.
-fn as_chunk(pen: &mut Pen, stream: &Bytes) -> Result<(), String> {
-    let (mut outline, mut at, mut come, step) = (Outline::default(), 0, 0, 1 + pen.below(40));
-    while !outline.is_whole() && come < stream.len() {
+fn check_fluent_chunk(mutator: &mut Mutator, stream: &Bytes) -> Result<(), String> {
+    let (mut outline, mut at, mut come, step) = (MessageScanner::default(), 0, 0, 1 + mutator.below(40));
+    while !outline.is_complete() && come < stream.len() {
         come = stream.len().min(come + step);
         let Ok(consumed) = outline.feed(&stream[at..come]) else { return Ok(()) };
         at += consumed;
     }
     let framed = Framer::new(Framing::Forward).next(stream).ok().flatten();
-    if outline.is_whole().then_some(at) != framed {
+    if outline.is_complete().then_some(at) != framed {
         return Err(format!("the outline ends at {at}, but the frame ends at {framed:?}"));
     }
     let source = |range: std::ops::Range<u64>| -> Box<dyn std::io::Read + Send> {
         Box::new(std::io::Cursor::new(stream.slice(range.start as usize..range.end as usize)))
     };
-    let Ok(mut chunk) = Chunk::open(&outline, &source) else { return Ok(()) };
+    let Ok(mut chunk) = FluentChunk::open(&outline, &source) else { return Ok(()) };
     while let Ok(Some((piece, _))) = chunk.next_piece() {
-        push::read(BodyKind::Forward, &piece, &ACCEPTANCE, &Preset::default())?;
+        push::read(BodyKind::Forward, &piece, &ACCEPTANCE, &DecodeOptions::default())?;
     }
     Ok(())
 }
 
 /// Checks that GELF chunks reassemble to the original datagram in any order, even when interleaved with another sender's chunks.
-fn as_chunks(pen: &mut Pen, body: &[u8]) -> Result<(), String> {
+fn check_gelf_chunks(mutator: &mut Mutator, body: &[u8]) -> Result<(), String> {
     let (mut datagrams, from, other) =
-        (GelfDatagrams::default(), IpAddr::from([127, 0, 0, 1]), IpAddr::from([127, 0, 0, 2]));
-    let mut chunks: Vec<(u8, &[u8])> = (0..).zip(body.chunks(body.len() / (1 + pen.below(5)) + 1)).collect();
+        (GelfReassembler::default(), IpAddr::from([127, 0, 0, 1]), IpAddr::from([127, 0, 0, 2]));
+    let mut chunks: Vec<(u8, &[u8])> = (0..).zip(body.chunks(body.len() / (1 + mutator.below(5)) + 1)).collect();
     let (count, mut joined) = (u8::try_from(chunks.len()).expect("a few"), Ok(None));
     while !chunks.is_empty() {
-        let (number, data) = chunks.swap_remove(pen.below(chunks.len()));
+        let (number, data) = chunks.swap_remove(mutator.below(chunks.len()));
         let mut chunk = [&b"\x1e\x0f12345678"[..], &[number, count], data].concat();
         joined = datagrams.take(Duration::ZERO, from, &chunk);
         chunk.truncate(16);
-        pen.damage(&mut chunk, WORDS, &[b"\x1f\x8b"]);
+        mutator.mutate(&mut chunk, TOKENS, &[b"\x1f\x8b"]);
         drop(datagrams.take(Duration::ZERO, other, &chunk));
     }
     let is_same =
@@ -182,38 +182,38 @@ fn as_chunks(pen: &mut Pen, body: &[u8]) -> Result<(), String> {
     if is_same { Ok(()) } else { Err(format!("the chunks reassembled to {joined:?}")) }
 }
 
-pub(super) fn run(pen: &mut Pen, dialect: Dialect, corpus: &[Vec<u8>], note: &mut Note) -> Outcome {
-    let dialect = if dialect == Dialect::Otlp {
-        [dialect, Dialect::OtlpJson, Dialect::OtlpJson, dialect, Dialect::OtlpGrpc][pen.below(5)]
+pub(super) fn run(mutator: &mut Mutator, dialect: WireProtocol, corpus: &[Vec<u8>], current_input: &mut CurrentInput) -> TargetResult {
+    let dialect = if dialect == WireProtocol::Otlp {
+        [dialect, WireProtocol::OtlpJson, WireProtocol::OtlpJson, dialect, WireProtocol::OtlpGrpc][mutator.below(5)]
     } else {
         dialect
     };
-    let (mut kind, samples) = (dialect.kind(), samples(pen));
+    let (mut kind, samples) = (dialect.kind(), samples(mutator));
     let written = dialect.encode(&samples);
     let rich = RICH.iter().filter(|(of, _)| *of == kind).map(|(_, body)| *body);
     let good: Vec<&[u8]> = rich.chain([&written[..]]).chain(corpus.iter().map(Vec::as_slice)).collect();
-    let (is_whole, mut body) = (pen.one_in(10), written.to_vec());
+    let (is_whole, mut body) = (mutator.one_in(10), written.to_vec());
     if !is_whole {
-        body = pen.pick(&good).to_vec();
-        pen.damage(&mut body, WORDS, &good);
+        body = mutator.pick(&good).to_vec();
+        mutator.mutate(&mut body, TOKENS, &good);
         let siblings = [
             (BodyKind::Bulk, BodyKind::Document),
             (BodyKind::Splunk, BodyKind::SplunkRaw),
             (BodyKind::Gelf, BodyKind::JsonLines),
         ];
-        kind = siblings.iter().find(|(of, _)| *of == kind && pen.one_in(10)).map_or(kind, |(_, sibling)| *sibling);
+        kind = siblings.iter().find(|(of, _)| *of == kind && mutator.one_in(10)).map_or(kind, |(_, sibling)| *sibling);
     }
-    note.input(if is_whole { "unmodified" } else { "mutated" }, &body);
-    let Ok(body) = inflate(kind, Encoding::Identity, body.into(), &mut |_| true) else { return Ok(false) };
+    current_input.input(if is_whole { "unmodified" } else { "mutated" }, &body);
+    let Ok(body) = inflate(kind, ContentEncoding::Identity, body.into(), &mut |_| true) else { return Ok(false) };
     if is_whole {
-        as_written(kind, &body, &samples)?;
+        check_round_trip(kind, &body, &samples)?;
     }
     if let Some(framing) = [Framing::Syslog, Framing::Gelf, Framing::Forward, Framing::Journal, Framing::JsonLines]
         .into_iter()
         .find(|framing| framing.kind() == kind)
     {
-        as_stream(pen, framing, &body)?;
+        check_framing(mutator, framing, &body)?;
     }
-    let labels = if pen.one_in(3) { vec!["a".to_owned(), "k.a".to_owned()] } else { Vec::new() };
-    push::read(kind, &body, &ACCEPTANCE, &Preset { labels, lenient: pen.one_in(2), ..Preset::default() })
+    let labels = if mutator.one_in(3) { vec!["a".to_owned(), "k.a".to_owned()] } else { Vec::new() };
+    push::read(kind, &body, &ACCEPTANCE, &DecodeOptions { labels, lenient: mutator.one_in(2), ..DecodeOptions::default() })
 }

@@ -8,21 +8,21 @@ use std::io::Write as _;
 use bytes::Bytes;
 use flate2::Compression;
 use millpond::backup::replay;
-use millpond::block::l0::{Encoder, L0};
+use millpond::block::l0::{BatchEncoder, L0Batch};
 use millpond::block::rows::Projection;
 use millpond::limits::{
-    BATCH_ROWS_MAX, LABELS_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX, REFUSALS_NAMED_MAX,
-    REQUEST_INFLATED_BYTES_MAX, TIMESTAMP_AHEAD_MAX,
+    BATCH_ROWS_MAX, LABELS_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX, REFUSALS_LISTED_MAX,
+    REQUEST_DECOMPRESSED_BYTES_MAX, TIMESTAMP_AHEAD_MAX,
 };
-use millpond::protocol::{Acceptance, BodyKind, Encoding, Intake, Preset, decode, inflate, parse_labels};
+use millpond::protocol::{TimestampBounds, BodyKind, ContentEncoding, DecodedRequest, DecodeOptions, decode, decompress, parse_labels};
 
-use super::pen::{Pen, varint};
-use super::{Note, Outcome};
+use super::mutator::{Mutator, varint};
+use super::{CurrentInput, TargetResult};
 
 /// The current time during fuzzing.
 pub(super) const NOW: i64 = 1_700_000_000_000_000_000;
 
-const WORDS: &[&[u8]] = &[
+const TOKENS: &[&[u8]] = &[
     b"{",
     b"}",
     b"[",
@@ -114,75 +114,75 @@ const LINES: &[&str] = &[
 ];
 
 /// Encodes a JSON string, sometimes with every character escaped.
-fn quoted(pen: &mut Pen, text: &str) -> String {
-    if pen.one_in(8) {
+fn quoted(mutator: &mut Mutator, text: &str) -> String {
+    if mutator.one_in(8) {
         let escapes: String = text.chars().map(|c| format!("\\u{:04x}", (c as u32).min(0xffff))).collect();
         return format!("\"{escapes}\"");
     }
     serde_json::to_string(text).expect("a string serializes to JSON")
 }
 
-fn line(pen: &mut Pen) -> String {
-    let line = pen.pick(LINES).to_owned();
-    match pen.below(400) {
-        0 => "x".repeat(LINE_BYTES_MAX + pen.below(2)),
-        1..=20 => line.repeat(1 + pen.below(100)),
+fn line(mutator: &mut Mutator) -> String {
+    let line = mutator.pick(LINES).to_owned();
+    match mutator.below(400) {
+        0 => "x".repeat(LINE_BYTES_MAX + mutator.below(2)),
+        1..=20 => line.repeat(1 + mutator.below(100)),
         _ => line,
     }
 }
 
-fn pairs(pen: &mut Pen, between: &str) -> String {
-    let most = if pen.one_in(60) { METADATA_FIELDS_MAX + 2 } else { 4 };
-    let count = pen.below(most);
-    let pair = |pen: &mut Pen| {
-        let (name, value) = (pen.pick(NAMES), pen.pick(VALUES));
-        let name = if between == ":" { quoted(pen, name) } else { name.to_owned() };
-        let value = if pen.one_in(10) {
-            pen.pick(&["7", "true", "null", "1.5", "[1]", "{}", "1e400"]).to_owned()
+fn pairs(mutator: &mut Mutator, between: &str) -> String {
+    let most = if mutator.one_in(60) { METADATA_FIELDS_MAX + 2 } else { 4 };
+    let count = mutator.below(most);
+    let pair = |mutator: &mut Mutator| {
+        let (name, value) = (mutator.pick(NAMES), mutator.pick(VALUES));
+        let name = if between == ":" { quoted(mutator, name) } else { name.to_owned() };
+        let value = if mutator.one_in(10) {
+            mutator.pick(&["7", "true", "null", "1.5", "[1]", "{}", "1e400"]).to_owned()
         } else {
-            quoted(pen, value)
+            quoted(mutator, value)
         };
         format!("{name}{between}{value}")
     };
-    let pairs: Vec<String> = (0..count).map(|_| pair(pen)).collect();
+    let pairs: Vec<String> = (0..count).map(|_| pair(mutator)).collect();
     pairs.join(",")
 }
 
-fn loki_json(pen: &mut Pen) -> Vec<u8> {
-    let stream = |pen: &mut Pen| {
-        let legacy = pen.one_in(4);
-        let value = |pen: &mut Pen| {
-            let (time, line) = (pen.pick(TIMES), line(pen));
-            let (time, line) = (quoted(pen, time), quoted(pen, &line));
-            match (legacy, pen.below(4)) {
+fn loki_json(mutator: &mut Mutator) -> Vec<u8> {
+    let stream = |mutator: &mut Mutator| {
+        let legacy = mutator.one_in(4);
+        let value = |mutator: &mut Mutator| {
+            let (time, line) = (mutator.pick(TIMES), line(mutator));
+            let (time, line) = (quoted(mutator, time), quoted(mutator, &line));
+            match (legacy, mutator.below(4)) {
                 (true, _) => format!("{{\"ts\":{time},\"line\":{line}}}"),
-                (false, 0) => format!("[{time},{line},{{{}}}]", pairs(pen, ":")),
+                (false, 0) => format!("[{time},{line},{{{}}}]", pairs(mutator, ":")),
                 (false, _) => format!("[{time},{line}]"),
             }
         };
-        let values: Vec<String> = (0..pen.below(5)).map(|_| value(pen)).collect();
+        let values: Vec<String> = (0..mutator.below(5)).map(|_| value(mutator)).collect();
         let values = values.join(",");
         if legacy {
-            let labels = format!("{{{}}}", pairs(pen, "="));
-            format!("{{\"labels\":{},\"entries\":[{values}]}}", quoted(pen, &labels))
+            let labels = format!("{{{}}}", pairs(mutator, "="));
+            format!("{{\"labels\":{},\"entries\":[{values}]}}", quoted(mutator, &labels))
         } else {
-            format!("{{\"stream\":{{{}}},\"values\":[{values}]}}", pairs(pen, ":"))
+            format!("{{\"stream\":{{{}}},\"values\":[{values}]}}", pairs(mutator, ":"))
         }
     };
-    let streams: Vec<String> = (0..pen.below(4)).map(|_| stream(pen)).collect();
+    let streams: Vec<String> = (0..mutator.below(4)).map(|_| stream(mutator)).collect();
     format!("{{\"streams\":[{}]}}", streams.join(",")).into_bytes()
 }
 
-fn ndjson(pen: &mut Pen) -> Vec<u8> {
+fn ndjson(mutator: &mut Mutator) -> Vec<u8> {
     let mut body = String::new();
-    for _ in 0..pen.below(6) {
-        let (name, time) = (pen.pick(&["ts", "timestamp", "time", "_time", "@timestamp", "t"]), pen.pick(TIMES));
-        let time = if pen.one_in(3) && !time.is_empty() { time.to_owned() } else { quoted(pen, time) };
-        let (of_line, line) = (pen.pick(&["msg", "message", "line", "_msg", "text"]), line(pen));
-        let (line, labels, rest) = (quoted(pen, &line), pairs(pen, ":"), pairs(pen, ":"));
+    for _ in 0..mutator.below(6) {
+        let (name, time) = (mutator.pick(&["ts", "timestamp", "time", "_time", "@timestamp", "t"]), mutator.pick(TIMES));
+        let time = if mutator.one_in(3) && !time.is_empty() { time.to_owned() } else { quoted(mutator, time) };
+        let (of_line, line) = (mutator.pick(&["msg", "message", "line", "_msg", "text"]), line(mutator));
+        let (line, labels, rest) = (quoted(mutator, &line), pairs(mutator, ":"), pairs(mutator, ":"));
         let comma = if rest.is_empty() { "" } else { "," };
         body.push_str(&format!("{{\"{name}\":{time},\"{of_line}\":{line},\"labels\":{{{labels}}}{comma}{rest}}}"));
-        body.push_str(pen.pick(&["\n", "\r\n", "\n\n", "\n"]));
+        body.push_str(mutator.pick(&["\n", "\r\n", "\n\n", "\n"]));
     }
     body.into_bytes()
 }
@@ -192,112 +192,112 @@ fn field(number: u64, bytes: &[u8]) -> Vec<u8> {
     [varint(number << 3 | 2), varint(bytes.len() as u64), bytes.to_vec()].concat()
 }
 
-fn protobuf(pen: &mut Pen) -> Vec<u8> {
+fn protobuf(mutator: &mut Mutator) -> Vec<u8> {
     let mut body = Vec::new();
-    for _ in 0..pen.below(4) {
-        let labels = format!("{{{}}}", pairs(pen, "="));
+    for _ in 0..mutator.below(4) {
+        let labels = format!("{{{}}}", pairs(mutator, "="));
         let mut stream = field(1, labels.as_bytes());
-        for _ in 0..pen.below(5) {
-            let seconds = if pen.one_in(6) { pen.number() } else { 1_700_000_000 };
-            let nanos = if pen.one_in(6) { pen.number() } else { pen.below(1_000_000_000) as u64 };
+        for _ in 0..mutator.below(5) {
+            let seconds = if mutator.one_in(6) { mutator.number() } else { 1_700_000_000 };
+            let nanos = if mutator.one_in(6) { mutator.number() } else { mutator.below(1_000_000_000) as u64 };
             let stamp = [varint(1 << 3), varint(seconds), varint(2 << 3), varint(nanos)].concat();
-            let mut entry = [field(1, &stamp), field(2, line(pen).as_bytes())].concat();
-            for _ in 0..pen.below(3) {
-                let (name, value) = (pen.pick(NAMES), pen.pick(VALUES));
+            let mut entry = [field(1, &stamp), field(2, line(mutator).as_bytes())].concat();
+            for _ in 0..mutator.below(3) {
+                let (name, value) = (mutator.pick(NAMES), mutator.pick(VALUES));
                 entry.extend(field(3, &[field(1, name.as_bytes()), field(2, value.as_bytes())].concat()));
             }
-            if pen.one_in(10) {
-                entry.extend([varint(pen.number()), varint(pen.number())].concat());
+            if mutator.one_in(10) {
+                entry.extend([varint(mutator.number()), varint(mutator.number())].concat());
             }
             stream.extend(field(2, &entry));
         }
-        stream.extend([varint(3 << 3), varint(pen.number())].concat());
+        stream.extend([varint(3 << 3), varint(mutator.number())].concat());
         body.extend(field(1, &stream));
     }
     body
 }
 
 /// Compresses a body with the given content encoding, using the same encoders as clients.
-fn encoded(encoding: Encoding, body: &[u8]) -> Vec<u8> {
+fn encoded(encoding: ContentEncoding, body: &[u8]) -> Vec<u8> {
     const MEMORY: &str = "writing to memory cannot fail";
     match encoding {
-        Encoding::Identity => body.to_vec(),
-        Encoding::Gzip => {
+        ContentEncoding::Identity => body.to_vec(),
+        ContentEncoding::Gzip => {
             let mut writer = flate2::write::GzEncoder::new(Vec::new(), Compression::fast());
             writer.write_all(body).expect(MEMORY);
             writer.finish().expect(MEMORY)
         }
-        Encoding::Deflate => {
+        ContentEncoding::Deflate => {
             let mut writer = flate2::write::ZlibEncoder::new(Vec::new(), Compression::fast());
             writer.write_all(body).expect(MEMORY);
             writer.finish().expect(MEMORY)
         }
-        Encoding::Zstd => zstd::stream::encode_all(body, 1).expect(MEMORY),
-        Encoding::Snappy => snap::raw::Encoder::new().compress_vec(body).expect(MEMORY),
+        ContentEncoding::Zstd => zstd::stream::encode_all(body, 1).expect(MEMORY),
+        ContentEncoding::Snappy => snap::raw::Encoder::new().compress_vec(body).expect(MEMORY),
     }
 }
 
 /// Returns a decompression bomb.
-fn bomb(pen: &mut Pen, encoding: Encoding) -> Vec<u8> {
-    let inflated = vec![b' '; 1 << (10 + pen.below(14))];
-    encoded(encoding, &inflated)
+fn bomb(mutator: &mut Mutator, encoding: ContentEncoding) -> Vec<u8> {
+    let decompressed = vec![b' '; 1 << (10 + mutator.below(14))];
+    encoded(encoding, &decompressed)
 }
 
-pub(super) fn run(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome {
-    if pen.one_in(12) {
-        return label_text(pen, note);
+pub(super) fn run(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut CurrentInput) -> TargetResult {
+    if mutator.one_in(12) {
+        return label_text(mutator, current_input);
     }
-    let (kind, name, mut body) = match pen.below(if corpus.is_empty() { 3 } else { 4 }) {
-        0 => (BodyKind::LokiJson, "json", loki_json(pen)),
-        1 => (BodyKind::Json, "ndjson", ndjson(pen)),
-        2 => (BodyKind::LokiProtobuf, "protobuf", protobuf(pen)),
-        _ => (BodyKind::LokiJson, "json", corpus[pen.below(corpus.len())].clone()),
+    let (kind, name, mut body) = match mutator.below(if corpus.is_empty() { 3 } else { 4 }) {
+        0 => (BodyKind::LokiJson, "json", loki_json(mutator)),
+        1 => (BodyKind::Json, "ndjson", ndjson(mutator)),
+        2 => (BodyKind::LokiProtobuf, "protobuf", protobuf(mutator)),
+        _ => (BodyKind::LokiJson, "json", corpus[mutator.below(corpus.len())].clone()),
     };
     let others: &[&[u8]] =
         &[br#"{"streams":[{"stream":{"a":"b"},"values":[["1","x"]]}]}"#, b"\x0a\x09\x0a\x07{a=\"b\"}"];
-    if !pen.one_in(4) {
-        pen.damage(&mut body, WORDS, others);
+    if !mutator.one_in(4) {
+        mutator.mutate(&mut body, TOKENS, others);
     }
-    let encoding = match pen.below(8) {
-        0 => Encoding::Gzip,
-        1 => Encoding::Deflate,
-        2 => Encoding::Zstd,
+    let encoding = match mutator.below(8) {
+        0 => ContentEncoding::Gzip,
+        1 => ContentEncoding::Deflate,
+        2 => ContentEncoding::Zstd,
         // Skip Snappy for protobuf: a mutated body that is compressed twice can be indistinguishable from one compressed once.
-        3 if kind != BodyKind::LokiProtobuf => Encoding::Snappy,
-        _ => Encoding::Identity,
+        3 if kind != BodyKind::LokiProtobuf => ContentEncoding::Snappy,
+        _ => ContentEncoding::Identity,
     };
     let block = if kind == BodyKind::LokiProtobuf { snap::raw::Encoder::new().compress_vec(&body).ok() } else { None };
     let mut sent = encoded(encoding, block.as_deref().unwrap_or(&body));
-    if pen.one_in(200) {
-        sent = bomb(pen, encoding);
-        note.input("bomb", &sent);
-    } else if pen.one_in(6) {
-        pen.damage(&mut sent, &[], others);
-        note.input("mutated encoding", &sent);
+    if mutator.one_in(200) {
+        sent = bomb(mutator, encoding);
+        current_input.input("bomb", &sent);
+    } else if mutator.one_in(6) {
+        mutator.mutate(&mut sent, &[], others);
+        current_input.input("mutated encoding", &sent);
     } else {
-        note.input(name, &sent);
+        current_input.input(name, &sent);
         let read = inflate(kind, encoding, sent.clone().into(), &mut |_| true);
         if read.as_ref().is_ok_and(|read| *read != body) || (read.is_err() && !body.is_empty()) {
             return Err(format!("the body decompressed to {read:?}, expected {:?}", body.escape_ascii().to_string()));
         }
     }
-    let Ok(inflated) = inflate(kind, encoding, sent.clone().into(), &mut |_| true) else { return Ok(false) };
-    if inflated.len() > REQUEST_INFLATED_BYTES_MAX {
-        return Err(format!("{} bytes decompressed to {}, which exceeds the limit", sent.len(), inflated.len()));
+    let Ok(decompressed) = inflate(kind, encoding, sent.clone().into(), &mut |_| true) else { return Ok(false) };
+    if decompressed.len() > REQUEST_DECOMPRESSED_BYTES_MAX {
+        return Err(format!("{} bytes decompressed to {}, which exceeds the limit", sent.len(), decompressed.len()));
     }
     let acceptance =
-        Acceptance { now: NOW, latest: NOW, oldest: if pen.one_in(2) { None } else { Some(NOW - 3_600_000_000_000) } };
-    read(kind, &inflated, &acceptance, &Preset::default())
+        TimestampBounds { now: NOW, latest: NOW, oldest: if mutator.one_in(2) { None } else { Some(NOW - 3_600_000_000_000) } };
+    read(kind, &decompressed, &acceptance, &DecodeOptions::default())
 }
 
-pub(super) fn read(kind: BodyKind, body: &Bytes, acceptance: &Acceptance, preset: &Preset) -> Outcome {
-    let Ok(mut intake) = decode(kind, body, acceptance, preset) else { return Ok(false) };
-    if decode(kind, body, acceptance, preset).as_ref() != Ok(&intake) {
+pub(super) fn read(kind: BodyKind, body: &Bytes, acceptance: &TimestampBounds, preset: &DecodeOptions) -> TargetResult {
+    let Ok(mut decoded) = decode(kind, body, acceptance, preset) else { return Ok(false) };
+    if decode(kind, body, acceptance, preset).as_ref() != Ok(&decoded) {
         return Err("decoding the same body twice gave different results".to_owned());
     }
-    intake.streams.extend(intake.keyed.drain(..).map(|keyed| keyed.stream));
-    counted(&intake)?;
-    for stream in &intake.streams {
+    decoded.streams.extend(decoded.keyed.drain(..).map(|keyed| keyed.stream));
+    check_counts(&decoded)?;
+    for stream in &decoded.streams {
         // Ingest may add `service_name`.
         if stream.labels.is_empty() || stream.labels.len() > LABELS_MAX + 1 {
             return Err(format!("a stream has {} labels", stream.labels.len()));
@@ -317,31 +317,31 @@ pub(super) fn read(kind: BodyKind, body: &Bytes, acceptance: &Acceptance, preset
             }
         }
     }
-    stored(intake)
+    check_batch_round_trip(decoded)
 }
 
-fn counted(intake: &Intake) -> Result<(), String> {
-    let records: usize = intake.streams.iter().map(|stream| stream.records.len()).sum();
-    let refusals = &intake.refusals;
-    let named = refusals.total().min(REFUSALS_NAMED_MAX);
-    if records != intake.accepted
-        || refusals.named.len() > REFUSALS_NAMED_MAX
-        || (refusals.named.is_empty() && named > 0)
+fn check_counts(decoded: &DecodedRequest) -> Result<(), String> {
+    let records: usize = decoded.streams.iter().map(|stream| stream.records.len()).sum();
+    let refusals = &decoded.refusals;
+    let named = refusals.total().min(REFUSALS_LISTED_MAX);
+    if records != decoded.accepted
+        || refusals.listed.len() > REFUSALS_LISTED_MAX
+        || (refusals.listed.is_empty() && named > 0)
     {
-        return Err(format!("the counts do not match the {records} decoded records: {intake:?}"));
+        return Err(format!("the counts do not match the {records} decoded records: {decoded:?}"));
     }
     let _ = refusals.to_string();
     Ok(())
 }
 
 /// Checks that the accepted records round-trip through a batch.
-fn stored(intake: Intake) -> Outcome {
-    let streams: Vec<_> = intake.streams.into_iter().filter(|stream| !stream.records.is_empty()).collect();
-    if !(1..=BATCH_ROWS_MAX).contains(&intake.accepted) {
-        return Ok(intake.accepted > 0);
+fn check_batch_round_trip(decoded: DecodedRequest) -> TargetResult {
+    let streams: Vec<_> = decoded.streams.into_iter().filter(|stream| !stream.records.is_empty()).collect();
+    if !(1..=BATCH_ROWS_MAX).contains(&decoded.accepted) {
+        return Ok(decoded.accepted > 0);
     }
-    let bytes = Encoder::new().encode("t", &streams);
-    let batch = L0::open(bytes.clone()).map_err(|error| format!("the encoded batch does not open: {error}"))?;
+    let bytes = BatchEncoder::new().encode("t", &streams);
+    let batch = L0Batch::open(bytes.clone()).map_err(|error| format!("the encoded batch does not open: {error}"))?;
     let rows = batch
         .rows(0, Projection::ALL)
         .map_err(|error| format!("the rows of the encoded batch do not decode: {error}"))?;
@@ -367,13 +367,13 @@ fn stored(intake: Intake) -> Outcome {
 }
 
 /// Fuzzes the label set parser. Parsed labels must round-trip through printing.
-fn label_text(pen: &mut Pen, note: &mut Note) -> Outcome {
-    let mut text = format!("{{{}}}", pairs(pen, "=")).into_bytes();
-    if !pen.one_in(4) {
-        pen.damage(&mut text, WORDS, &[b"{a=`b`, c=\"\\x41\\u00e9\\U0001f600\\101\"}"]);
+fn label_text(mutator: &mut Mutator, current_input: &mut CurrentInput) -> TargetResult {
+    let mut text = format!("{{{}}}", pairs(mutator, "=")).into_bytes();
+    if !mutator.one_in(4) {
+        mutator.mutate(&mut text, TOKENS, &[b"{a=`b`, c=\"\\x41\\u00e9\\U0001f600\\101\"}"]);
     }
     let text = String::from_utf8_lossy(&text).into_owned();
-    note.input("labels", text.as_bytes());
+    current_input.input("labels", text.as_bytes());
     let pairs = match parse_labels(&text) {
         Ok(pairs) => pairs,
         Err(error) if error.at <= text.len() && text.is_char_boundary(error.at) => return Ok(false),

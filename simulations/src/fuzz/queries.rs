@@ -2,10 +2,10 @@
 //! cases that the reference evaluator does not support, or from the parser's grammar test corpus. They are then mutated by token or by
 //! byte.
 
-use super::Note;
-use super::pen::{INPUT_BYTES_MAX, Pen};
-use crate::draw::Dice;
-use crate::naive::draw;
+use super::CurrentInput;
+use super::mutator::{INPUT_BYTES_MAX, Mutator};
+use crate::generator::SimRng;
+use crate::reference::generate;
 
 /// The expressions that test the parser against the published grammar, one per line.
 const EXPRESSIONS: &str = include_str!("../../../tests/clients/logql/expressions.txt");
@@ -233,7 +233,7 @@ const NUMBERS: &[&str] = &[
 ];
 
 /// Tokens that mutations insert: keywords, operators, quotes, escapes and units.
-const WORDS: &[&str] = &[
+const TOKENS: &[&str] = &[
     "{",
     "}",
     "(",
@@ -332,86 +332,86 @@ const WORDS: &[&str] = &[
     "-(",
 ];
 
-fn join(pen: &mut Pen, from: &[&str], least: usize, most: usize, between: &str) -> String {
-    let count = least + pen.below(most - least + 1);
-    let picked: Vec<&str> = (0..count).map(|_| pen.pick(from)).collect();
+fn join(mutator: &mut Mutator, from: &[&str], least: usize, most: usize, between: &str) -> String {
+    let count = least + mutator.below(most - least + 1);
+    let picked: Vec<&str> = (0..count).map(|_| mutator.pick(from)).collect();
     picked.join(between)
 }
 
-fn logs(pen: &mut Pen) -> String {
-    let matchers = if pen.one_in(3) { join(pen, MATCHERS, 1, 3, ", ") } else { "app=~\".+\"".to_owned() };
-    let most = if pen.one_in(5) { 9 } else { 4 };
-    let stages = join(pen, STAGES, 0, most, " ");
+fn logs(mutator: &mut Mutator) -> String {
+    let matchers = if mutator.one_in(3) { join(mutator, MATCHERS, 1, 3, ", ") } else { "app=~\".+\"".to_owned() };
+    let most = if mutator.one_in(5) { 9 } else { 4 };
+    let stages = join(mutator, STAGES, 0, most, " ");
     format!("{{{matchers}}} {stages}")
 }
 
-fn range(pen: &mut Pen) -> String {
-    let op = pen.pick(RANGES);
-    let logs = logs(pen);
+fn range(mutator: &mut Mutator) -> String {
+    let op = mutator.pick(RANGES);
+    let logs = logs(mutator);
     // Most range aggregations need an `unwrap`.
     let unwrap = match op {
         "count_over_time" | "bytes_over_time" | "bytes_rate" => "",
-        "rate" | "absent_over_time" if pen.one_in(2) => "",
-        _ if pen.one_in(20) => "",
-        _ => pen.pick(&["| unwrap n", "| unwrap n | __error__=``", "| unwrap duration(took)", "| unwrap bytes(size)"]),
+        "rate" | "absent_over_time" if mutator.one_in(2) => "",
+        _ if mutator.one_in(20) => "",
+        _ => mutator.pick(&["| unwrap n", "| unwrap n | __error__=``", "| unwrap duration(took)", "| unwrap bytes(size)"]),
     };
-    let window = if pen.one_in(3) { pen.pick(WINDOWS) } else { pen.pick(&WINDOWS[..4]) };
+    let window = if mutator.one_in(3) { mutator.pick(WINDOWS) } else { mutator.pick(&WINDOWS[..4]) };
     let offset =
-        if pen.one_in(8) { format!(" offset {}{}", pen.pick(&["", "-"]), pen.pick(WINDOWS)) } else { String::new() };
-    let quantile = if op == "quantile_over_time" { format!("{}, ", pen.pick(NUMBERS)) } else { String::new() };
-    let grouping = if pen.one_in(5) { pen.pick(GROUPINGS) } else { "" };
+        if mutator.one_in(8) { format!(" offset {}{}", mutator.pick(&["", "-"]), mutator.pick(WINDOWS)) } else { String::new() };
+    let quantile = if op == "quantile_over_time" { format!("{}, ", mutator.pick(NUMBERS)) } else { String::new() };
+    let grouping = if mutator.one_in(5) { mutator.pick(GROUPINGS) } else { "" };
     format!("{op}({quantile}{logs}{unwrap} [{window}]{offset}) {grouping}")
 }
 
-fn metric(pen: &mut Pen, depth: usize) -> String {
-    match pen.below(if depth == 0 { 4 } else { 10 }) {
-        0..=3 => range(pen),
+fn metric(mutator: &mut Mutator, depth: usize) -> String {
+    match mutator.below(if depth == 0 { 4 } else { 10 }) {
+        0..=3 => range(mutator),
         4..=6 => {
-            let op = pen.pick(AGGREGATES);
-            let (grouping, inner) = (pen.pick(GROUPINGS), metric(pen, depth - 1));
+            let op = mutator.pick(AGGREGATES);
+            let (grouping, inner) = (mutator.pick(GROUPINGS), metric(mutator, depth - 1));
             let number = if op.contains("topk") || op == "bottomk" { "2, " } else { "" };
             if op.starts_with("sort") { format!("{op}({inner})") } else { format!("{op} {grouping} ({number}{inner})") }
         }
         7 => {
-            let (left, op) = (metric(pen, depth - 1), pen.pick(OPERATORS));
-            let right = if pen.one_in(3) { pen.pick(NUMBERS).to_owned() } else { metric(pen, depth - 1) };
+            let (left, op) = (metric(mutator, depth - 1), mutator.pick(OPERATORS));
+            let right = if mutator.one_in(3) { mutator.pick(NUMBERS).to_owned() } else { metric(mutator, depth - 1) };
             format!("({left}) {op} {right}")
         }
         8 => {
-            let inner = metric(pen, depth - 1);
+            let inner = metric(mutator, depth - 1);
             let (to, with, from) =
-                (pen.pick(&["x", "app", "__name__"]), pen.pick(&["$1", "${a}-$0", "", "$9"]), "level");
-            let regex = pen.pick(&["(.*)", "(?P<a>e).*", "", "x{1000}"]);
+                (mutator.pick(&["x", "app", "__name__"]), mutator.pick(&["$1", "${a}-$0", "", "$9"]), "level");
+            let regex = mutator.pick(&["(.*)", "(?P<a>e).*", "", "x{1000}"]);
             format!("label_replace({inner}, \"{to}\", \"{with}\", \"{from}\", \"{regex}\")")
         }
-        _ => format!("vector({})", pen.pick(NUMBERS)),
+        _ => format!("vector({})", mutator.pick(NUMBERS)),
     }
 }
 
 /// Generates a query that is usually valid.
-pub(super) fn drawn(pen: &mut Pen) -> String {
-    match pen.below(3) {
-        0 => draw::query(&mut Dice::new(pen.draw(), "fuzz")).query.to_string(),
-        1 => logs(pen),
-        _ => metric(pen, 3),
+pub(super) fn generate(mutator: &mut Mutator) -> String {
+    match mutator.below(3) {
+        0 => generate::query(&mut SimRng::new(mutator.next_u64(), "fuzz")).query.to_string(),
+        1 => logs(mutator),
+        _ => metric(mutator, 3),
     }
 }
 
-fn expression(pen: &mut Pen) -> String {
+fn expression(mutator: &mut Mutator) -> String {
     let lines: Vec<&str> = EXPRESSIONS.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
-    pen.pick(&lines).replace('\u{2424}', "\n")
+    mutator.pick(&lines).replace('\u{2424}', "\n")
 }
 
-fn base(pen: &mut Pen, corpus: &[Vec<u8>]) -> String {
-    match pen.below(if corpus.is_empty() { 4 } else { 6 }) {
-        0..=2 => drawn(pen),
-        3 => expression(pen),
-        _ => String::from_utf8_lossy(&corpus[pen.below(corpus.len())]).into_owned(),
+fn base(mutator: &mut Mutator, corpus: &[Vec<u8>]) -> String {
+    match mutator.below(if corpus.is_empty() { 4 } else { 6 }) {
+        0..=2 => generate(mutator),
+        3 => expression(mutator),
+        _ => String::from_utf8_lossy(&corpus[mutator.below(corpus.len())]).into_owned(),
     }
 }
 
 /// Mutates a query at token granularity.
-fn damage_words(pen: &mut Pen, text: &str) -> String {
+fn mutate_tokens(mutator: &mut Mutator, text: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     let mut rest = text;
     while !rest.is_empty() {
@@ -422,21 +422,21 @@ fn damage_words(pen: &mut Pen, text: &str) -> String {
         parts.push(part);
         rest = after;
     }
-    for _ in 0..1 + pen.below(3) {
-        let at = pen.below(parts.len() + 1);
-        let other = pen.below(parts.len().max(1));
-        match pen.below(6) {
-            0 => parts.insert(at, pen.pick(WORDS)),
+    for _ in 0..1 + mutator.below(3) {
+        let at = mutator.below(parts.len() + 1);
+        let other = mutator.below(parts.len().max(1));
+        match mutator.below(6) {
+            0 => parts.insert(at, mutator.pick(TOKENS)),
             1 if at < parts.len() => drop(parts.remove(at)),
-            2 if at < parts.len() => parts[at] = pen.pick(WORDS),
+            2 if at < parts.len() => parts[at] = mutator.pick(TOKENS),
             3 if at < parts.len() => parts.swap(at, other),
             4 if at < parts.len() => {
-                let number = pen.one_in(2);
-                parts[at] = if number { pen.pick(NUMBERS) } else { pen.pick(WINDOWS) };
+                let number = mutator.one_in(2);
+                parts[at] = if number { mutator.pick(NUMBERS) } else { mutator.pick(WINDOWS) };
             }
             _ if other < parts.len() => {
-                let count = (1 + pen.below(6)).min(parts.len() - other);
-                let times = if pen.one_in(10) { pen.below(200) } else { 1 };
+                let count = (1 + mutator.below(6)).min(parts.len() - other);
+                let times = if mutator.one_in(10) { mutator.below(200) } else { 1 };
                 let piece = parts[other..other + count].repeat(times.min(INPUT_BYTES_MAX / 16));
                 parts.splice(at..at, piece);
             }
@@ -452,18 +452,18 @@ fn damage_words(pen: &mut Pen, text: &str) -> String {
     damaged
 }
 
-fn damage_bytes(pen: &mut Pen, text: &str, other: &str) -> String {
+fn mutate_bytes(mutator: &mut Mutator, text: &str, other: &str) -> String {
     let mut bytes = text.as_bytes().to_vec();
-    let words: Vec<&[u8]> = WORDS.iter().map(|word| word.as_bytes()).collect();
-    pen.damage(&mut bytes, &words, &[other.as_bytes()]);
+    let words: Vec<&[u8]> = TOKENS.iter().map(|word| word.as_bytes()).collect();
+    mutator.mutate(&mut bytes, &words, &[other.as_bytes()]);
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
 /// Generates a deeply nested query.
-fn nested(pen: &mut Pen) -> String {
-    let most = if pen.one_in(4) { 3_000 } else { 140 };
-    let times = 1 + pen.below(most);
-    let (open, middle, close) = match pen.below(9) {
+fn nested(mutator: &mut Mutator) -> String {
+    let most = if mutator.one_in(4) { 3_000 } else { 140 };
+    let times = 1 + mutator.below(most);
+    let (open, middle, close) = match mutator.below(9) {
         0 => ("(", "vector(1)", ")"),
         1 => ("sum(", "rate({app=\"api\"}[1m])", ")"),
         2 => ("(", "{app=\"api\"}", ")"),
@@ -474,33 +474,33 @@ fn nested(pen: &mut Pen) -> String {
         7 => ("{app=\"api\"} |~ \"", "(a", ")\""),
         _ => ("{app=\"api\"} | line_format `{{", "if .x", "}}{{end}}`"),
     };
-    let head = if open.starts_with("n >") { "{app=\"api\"} | " } else { "" };
+    let prefix = if open.starts_with("n >") { "{app=\"api\"} | " } else { "" };
     let mut close = close.repeat(times);
-    if pen.one_in(5) {
-        close.truncate(pen.below(close.len() + 1));
+    if mutator.one_in(5) {
+        close.truncate(mutator.below(close.len() + 1));
     }
-    let mut text = format!("{head}{}{middle}{close}", open.repeat(times));
+    let mut text = format!("{prefix}{}{middle}{close}", open.repeat(times));
     text.truncate(INPUT_BYTES_MAX);
     text
 }
 
 /// Generates a query, usually mutated. Returns the kind of input and the text.
-pub(super) fn text(pen: &mut Pen, corpus: &[Vec<u8>]) -> (&'static str, String) {
-    let base = base(pen, corpus);
-    match pen.below(10) {
+pub(super) fn text(mutator: &mut Mutator, corpus: &[Vec<u8>]) -> (&'static str, String) {
+    let base = base(mutator, corpus);
+    match mutator.below(10) {
         0 | 1 => ("generated", base),
-        2..=5 => ("mutated tokens", damage_words(pen, &base)),
+        2..=5 => ("mutated tokens", mutate_tokens(mutator, &base)),
         6..=8 => {
-            let other = drawn(pen);
-            ("mutated bytes", damage_bytes(pen, &base, &other))
+            let other = generate(mutator);
+            ("mutated bytes", mutate_bytes(mutator, &base, &other))
         }
-        _ => ("nested", nested(pen)),
+        _ => ("nested", nested(mutator)),
     }
 }
 
 /// Like `text`, but also records the query as the current input.
-pub(super) fn noted(pen: &mut Pen, note: &mut Note, corpus: &[Vec<u8>]) -> String {
-    let (kind, text) = text(pen, corpus);
-    note.input(kind, text.as_bytes());
+pub(super) fn recorded_text(mutator: &mut Mutator, current_input: &mut CurrentInput, corpus: &[Vec<u8>]) -> String {
+    let (kind, text) = text(mutator, corpus);
+    current_input.input(kind, text.as_bytes());
     text
 }

@@ -7,17 +7,17 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use millpond::limits::{LINE_BYTES_MAX, READ_BYTES_MAX};
-use millpond::normalize::{Normalizer, Source};
-use millpond::reader::{Entry, FileOptions, Manner, Multiline, Reader, Refused, SNIFFED_BYTES};
-use millpond::time::Moment;
+use millpond::normalize::{Normalizer, SourceOptions};
+use millpond::reader::{ReadRecord, FileOptions, InputFormat, Multiline, LogReader, ReadError, SNIFFED_BYTES};
+use millpond::time::TimeContext;
 
-use super::pen::Pen;
-use super::{Note, Outcome};
+use super::mutator::Mutator;
+use super::{CurrentInput, TargetResult};
 
 const NOW: i64 = 1_797_886_800_000_000_000;
-const MANNERS: [Manner; 4] = [Manner::Any, Manner::First, Manner::Text, Manner::Json];
+const MANNERS: [InputFormat; 4] = [InputFormat::Auto, InputFormat::FromFirstRecord, InputFormat::Text, InputFormat::Json];
 
-const WORDS: &[&[u8]] = &[
+const TOKENS: &[&[u8]] = &[
     b"{",
     b"}",
     b"[",
@@ -126,94 +126,94 @@ const CELLS: &[&str] = &[
     "2026-12-21T20:00:00Z",
 ];
 
-fn traces(pen: &mut Pen) -> String {
-    let is_of_container = pen.one_in(3);
-    let line = |pen: &mut Pen| {
-        let prefix = format!("2026-12-21T20:00:00Z {} F ", pen.pick(&["stderr", "stderr", "stdout"]));
-        format!("{}{}\n", if is_of_container { &prefix } else { "" }, pen.pick(TRACE_LINES))
+fn traces(mutator: &mut Mutator) -> String {
+    let is_of_container = mutator.one_in(3);
+    let line = |mutator: &mut Mutator| {
+        let prefix = format!("2026-12-21T20:00:00Z {} F ", mutator.pick(&["stderr", "stderr", "stdout"]));
+        format!("{}{}\n", if is_of_container { &prefix } else { "" }, mutator.pick(TRACE_LINES))
     };
-    (0..pen.below(24)).map(|_| line(pen)).collect()
+    (0..mutator.below(24)).map(|_| line(mutator)).collect()
 }
 
-fn table(pen: &mut Pen) -> String {
-    let separator = pen.pick(&[",", ";", "\t", "|"]);
-    let title = pen.pick(&["", "", "A report\n", "Exported by,alice\n", "sep=;\n"]);
-    let header = pen.pick(&["time,level,message", "\"a\",b,c", "#Fields: date,time,a"]).replace(',', separator);
-    let row = |pen: &mut Pen| (0..2 + pen.below(3)).map(|_| pen.pick(CELLS)).collect::<Vec<_>>().join(separator) + "\n";
-    format!("{title}{header}\n{}", (0..pen.below(6)).map(|_| row(pen)).collect::<String>())
+fn table(mutator: &mut Mutator) -> String {
+    let separator = mutator.pick(&[",", ";", "\t", "|"]);
+    let title = mutator.pick(&["", "", "A report\n", "Exported by,alice\n", "sep=;\n"]);
+    let header = mutator.pick(&["time,level,message", "\"a\",b,c", "#Fields: date,time,a"]).replace(',', separator);
+    let row = |mutator: &mut Mutator| (0..2 + mutator.below(3)).map(|_| mutator.pick(CELLS)).collect::<Vec<_>>().join(separator) + "\n";
+    format!("{title}{header}\n{}", (0..mutator.below(6)).map(|_| row(mutator)).collect::<String>())
 }
 
-fn wrappers(pen: &mut Pen) -> String {
-    let wrapper = |pen: &mut Pen| {
+fn wrappers(mutator: &mut Mutator) -> String {
+    let wrapper = |mutator: &mut Mutator| {
         let (before, after) =
-            (pen.pick(&["", "\"logGroup\": \"g\",\n"]), pen.pick(&["", ",\"nextToken\":\"t\"", ",\n\"n\":-1.5"]));
-        let items = format!("{{\"time\":1797883200}},{}", objects(pen, ",\n"));
-        format!("{{{before}\"Records\":[{}]{after}}}{}", items.trim_end_matches(','), pen.pick(&["", "\n"]))
+            (mutator.pick(&["", "\"logGroup\": \"g\",\n"]), mutator.pick(&["", ",\"nextToken\":\"t\"", ",\n\"n\":-1.5"]));
+        let items = format!("{{\"time\":1797883200}},{}", objects(mutator, ",\n"));
+        format!("{{{before}\"Records\":[{}]{after}}}{}", items.trim_end_matches(','), mutator.pick(&["", "\n"]))
     };
-    (0..=pen.below(2)).map(|_| wrapper(pen)).collect()
+    (0..=mutator.below(2)).map(|_| wrapper(mutator)).collect()
 }
 
 /// Generates timestamped text lines.
-fn lines(pen: &mut Pen) -> String {
-    let format = pen.pick(TIMES);
-    let line = |pen: &mut Pen| {
-        let time = if pen.one_in(4) { pen.pick(TIMES) } else { format };
-        format!("{time} {}{}", pen.pick(TEXTS), pen.pick(&["\n", "\n", "\r\n", "\n\n"]))
+fn lines(mutator: &mut Mutator) -> String {
+    let format = mutator.pick(TIMES);
+    let line = |mutator: &mut Mutator| {
+        let time = if mutator.one_in(4) { mutator.pick(TIMES) } else { format };
+        format!("{time} {}{}", mutator.pick(TEXTS), mutator.pick(&["\n", "\n", "\r\n", "\n\n"]))
     };
-    (0..pen.below(8)).map(|_| line(pen)).collect()
+    (0..mutator.below(8)).map(|_| line(mutator)).collect()
 }
 
 /// Generates a JSON object, and returns it with its number of members.
-fn object(pen: &mut Pen) -> (String, usize) {
-    let count = 1 + pen.below(6);
-    let member = |pen: &mut Pen| {
-        let name = pen.pick(NAMES);
+fn object(mutator: &mut Mutator) -> (String, usize) {
+    let count = 1 + mutator.below(6);
+    let member = |mutator: &mut Mutator| {
+        let name = mutator.pick(NAMES);
         let value = if name.contains("time") || name == "ts" {
-            format!("{:?}", pen.pick(TIMES))
+            format!("{:?}", mutator.pick(TIMES))
         } else {
-            pen.pick(VALUES).to_owned()
+            mutator.pick(VALUES).to_owned()
         };
         format!("{name:?}:{value}")
     };
-    let members: Vec<String> = (0..count).map(|_| member(pen)).collect();
+    let members: Vec<String> = (0..count).map(|_| member(mutator)).collect();
     (format!("{{{}}}", members.join(",")), count)
 }
 
-fn objects(pen: &mut Pen, between: &str) -> String {
-    (0..pen.below(6)).map(|_| object(pen).0).collect::<Vec<_>>().join(between)
+fn objects(mutator: &mut Mutator, between: &str) -> String {
+    (0..mutator.below(6)).map(|_| object(mutator).0).collect::<Vec<_>>().join(between)
 }
 
-fn containers(pen: &mut Pen) -> String {
-    let line = |pen: &mut Pen| {
-        let (output, text) = (pen.pick(&["stdout", "stderr"]), pen.pick(TEXTS));
-        if pen.one_in(3) {
-            let end = pen.pick(&["\\n", "\\n", ""]);
+fn containers(mutator: &mut Mutator) -> String {
+    let line = |mutator: &mut Mutator| {
+        let (output, text) = (mutator.pick(&["stdout", "stderr"]), mutator.pick(TEXTS));
+        if mutator.one_in(3) {
+            let end = mutator.pick(&["\\n", "\\n", ""]);
             let text = text.escape_default();
             return format!(
                 "{{\"log\":\"{text}{end}\",\"stream\":\"{output}\",\"time\":\"2026-12-21T20:00:00.1Z\"}}\n"
             );
         }
-        format!("2026-12-21T20:00:00.123456789Z {output} {} {text}\n", pen.pick(&["F", "F", "P"]))
+        format!("2026-12-21T20:00:00.123456789Z {output} {} {text}\n", mutator.pick(&["F", "F", "P"]))
     };
-    (0..pen.below(8)).map(|_| line(pen)).collect()
+    (0..mutator.below(8)).map(|_| line(mutator)).collect()
 }
 
-fn encoded(pen: &mut Pen, text: &str) -> (&'static str, Vec<u8>) {
-    match pen.below(8) {
+fn encoded(mutator: &mut Mutator, text: &str) -> (&'static str, Vec<u8>) {
+    match mutator.below(8) {
         0 => ("utf-16", text.encode_utf16().flat_map(u16::to_le_bytes).collect()),
         1 => ("utf-16", [0xfe, 0xff].into_iter().chain(text.encode_utf16().flat_map(u16::to_be_bytes)).collect()),
-        2 => ("latin-1", text.chars().map(|letter| u8::try_from(letter).unwrap_or(b'?')).collect()),
+        2 => ("latin-1", text.chars().map(|character| u8::try_from(character).unwrap_or(b'?')).collect()),
         _ => ("", text.as_bytes().to_vec()),
     }
 }
 
-type Found = Vec<Result<Entry, Refused>>;
+type ReadEntries = Vec<Result<ReadRecord, ReadError>>;
 
 /// Reads the bytes as a file if `options` is set, otherwise as a request body. `cut` chooses each chunk size.
-fn read(manner: Manner, options: Option<&FileOptions>, bytes: &Bytes, mut cut: impl FnMut(usize) -> usize) -> Found {
+fn read(manner: InputFormat, options: Option<&FileOptions>, bytes: &Bytes, mut cut: impl FnMut(usize) -> usize) -> ReadEntries {
     let mut reader = match options {
-        Some(options) => Reader::of_file(manner, Moment::utc(NOW), options.clone()),
-        None => Reader::explicit(manner, Moment::utc(NOW)),
+        Some(options) => LogReader::of_file(manner, TimeContext::utc(NOW), options.clone()),
+        None => LogReader::explicit(manner, TimeContext::utc(NOW)),
     };
     let (mut found, mut at) = (Vec::new(), 0);
     while at < bytes.len() {
@@ -228,12 +228,12 @@ fn read(manner: Manner, options: Option<&FileOptions>, bytes: &Bytes, mut cut: i
 }
 
 /// Checks the invariants that apply to every result.
-fn judge(manner: Manner, bytes: &[u8], found: &Found) -> Result<(), String> {
+fn check_invariants(manner: InputFormat, bytes: &[u8], found: &ReadEntries) -> Result<(), String> {
     let entries = || found.iter().flatten();
     if let Some(long) = entries().find(|entry| entry.record.text.len() > 3 * READ_BYTES_MAX + LINE_BYTES_MAX) {
         return Err(format!("an oversized record of {} bytes at line {}", long.record.text.len(), long.line));
     }
-    let is_text = manner == Manner::Text && std::str::from_utf8(bytes).is_ok() && !bytes.contains(&0);
+    let is_text = manner == InputFormat::Text && std::str::from_utf8(bytes).is_ok() && !bytes.contains(&0);
     let joins = entries().any(|entry| entry.record.fields.iter().any(|(name, _)| name.as_str() == "stream"));
     let lines = bytes.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty()).count();
     if is_text && !joins && lines != found.len() && !bytes.starts_with(b"\xef\xbb\xbf") {
@@ -243,7 +243,7 @@ fn judge(manner: Manner, bytes: &[u8], found: &Found) -> Result<(), String> {
 }
 
 /// Checks that each line is in exactly one record, however lines are joined. Only a table header may be missing.
-fn keeps_lines(bytes: &[u8], found: &Found) -> Result<(), String> {
+fn check_no_lost_lines(bytes: &[u8], found: &ReadEntries) -> Result<(), String> {
     let Some(text) = std::str::from_utf8(bytes).ok().filter(|text| !text.contains(['{', '\0', '\u{feff}'])) else {
         return Ok(());
     };
@@ -273,10 +273,10 @@ fn keeps_lines(bytes: &[u8], found: &Found) -> Result<(), String> {
 }
 
 /// Checks that each member of a valid object becomes the timestamp, the line, a label or a field, unless the whole object becomes the line.
-fn keeps_members(pen: &mut Pen, note: &mut Note) -> Result<(), String> {
-    let (text, count) = object(pen);
-    note.input("a valid object", text.as_bytes());
-    let found = read(Manner::Json, None, &Bytes::from(text.clone()), |left| left);
+fn check_no_lost_members(mutator: &mut Mutator, current_input: &mut CurrentInput) -> Result<(), String> {
+    let (text, count) = object(mutator);
+    current_input.input("a valid object", text.as_bytes());
+    let found = read(InputFormat::Json, None, &Bytes::from(text.clone()), |left| left);
     let [Ok(entry)] = &found[..] else { return Err(format!("expected one record for {text}, got {found:?}")) };
     let kept =
         entry.record.fields.len() + entry.record.labels.len() + usize::from(entry.record.time.nanos().is_some()) + 1;
@@ -288,48 +288,48 @@ fn keeps_members(pen: &mut Pen, note: &mut Note) -> Result<(), String> {
     }
 }
 
-pub(super) fn run(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome {
-    keeps_members(pen, note)?;
-    let (kind, text) = match pen.below(9) {
-        0 | 1 => ("lines", lines(pen)),
-        2 => ("objects", objects(pen, "\n")),
-        3 => ("a list", format!("[{}]", objects(pen, ",\n "))),
-        4 | 5 => ("traces", traces(pen)),
-        6 => ("a table", table(pen)),
-        7 => ("wrappers", wrappers(pen)),
-        _ => ("containers", containers(pen)),
+pub(super) fn run(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut CurrentInput) -> TargetResult {
+    check_no_lost_members(mutator, current_input)?;
+    let (kind, text) = match mutator.below(9) {
+        0 | 1 => ("lines", lines(mutator)),
+        2 => ("objects", objects(mutator, "\n")),
+        3 => ("a list", format!("[{}]", objects(mutator, ",\n "))),
+        4 | 5 => ("traces", traces(mutator)),
+        6 => ("a table", table(mutator)),
+        7 => ("wrappers", wrappers(mutator)),
+        _ => ("containers", containers(mutator)),
     };
-    let (encoding, mut bytes) = encoded(pen, &text);
-    if !corpus.is_empty() && pen.one_in(3) {
-        bytes.clone_from(&corpus[pen.below(corpus.len())]);
+    let (encoding, mut bytes) = encoded(mutator, &text);
+    if !corpus.is_empty() && mutator.one_in(3) {
+        bytes.clone_from(&corpus[mutator.below(corpus.len())]);
     }
-    if !pen.one_in(4) {
+    if !mutator.one_in(4) {
         let others: Vec<&[u8]> = corpus.iter().map(Vec::as_slice).collect();
-        pen.damage(&mut bytes, WORDS, &others);
+        mutator.mutate(&mut bytes, TOKENS, &others);
     }
-    note.input(if encoding.is_empty() { kind } else { encoding }, &bytes);
+    current_input.input(if encoding.is_empty() { kind } else { encoding }, &bytes);
     let bytes = Bytes::from(bytes);
-    let mut taken = false;
-    let multiline = if pen.one_in(4) { "^2026".parse()? } else { Multiline::Traces };
-    let file = FileOptions { multiline, is_table: pen.one_in(4) };
-    let of_files = [(Manner::Any, Some(&file)), (Manner::Json, Some(&file))];
+    let mut accepted = false;
+    let multiline = if mutator.one_in(4) { "^2026".parse()? } else { Multiline::Traces };
+    let file = FileOptions { multiline, is_table: mutator.one_in(4) };
+    let of_files = [(InputFormat::Auto, Some(&file)), (InputFormat::Json, Some(&file))];
     for (manner, options) in MANNERS.map(|manner| (manner, None)).into_iter().chain(of_files) {
         let whole = read(manner, options, &bytes, |left| left);
-        let most = if pen.one_in(2) { 8 } else { 4_096 };
+        let most = if mutator.one_in(2) { 8 } else { 4_096 };
         let in_pieces = read(manner, options, &bytes, |left| {
             let is_first = left == bytes.len();
-            if is_first { left.min(SNIFFED_BYTES) } else { 1 + pen.below(most.min(left)) }
+            if is_first { left.min(SNIFFED_BYTES) } else { 1 + mutator.below(most.min(left)) }
         });
         if whole != in_pieces {
             return Err(format!("{manner:?}: got {whole:?} in one chunk, but {in_pieces:?} in several"));
         }
-        judge(manner, &bytes, &whole)?;
-        taken |= whole.iter().any(Result::is_ok);
-        if manner == Manner::Any {
-            keeps_lines(&bytes, &whole)?;
-            let normalizer = Normalizer::new(Moment::utc(NOW), Source { is_file: true, ..Source::default() });
+        check_invariants(manner, &bytes, &whole)?;
+        accepted |= whole.iter().any(Result::is_ok);
+        if manner == InputFormat::Auto {
+            check_no_lost_lines(&bytes, &whole)?;
+            let normalizer = Normalizer::new(TimeContext::utc(NOW), SourceOptions { is_file: true, ..SourceOptions::default() });
             whole.into_iter().flatten().for_each(|mut entry| normalizer.normalize(&mut entry.record));
         }
     }
-    Ok(taken)
+    Ok(accepted)
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use millpond::id::ShardId;
 
-use super::finding::{Findings, Rule};
-use super::judge::Places;
-use super::line::Window;
+use super::violations::{Violations, Rule};
+use super::checker::RecordPositions;
+use super::timeline::Window;
 use super::{Event, History};
 
 /// For one producer, the sorted events after which its records may be present, and by which they must be.
@@ -20,13 +20,13 @@ struct Presence {
 pub(super) fn check(
     history: &History,
     windows: &BTreeMap<ShardId, Vec<Window>>,
-    places: &Places,
-    findings: &mut Findings,
+    positions: &RecordPositions,
+    findings: &mut Violations,
 ) {
-    let producers = presences(history, windows, places);
+    let producers = presences(history, windows, positions);
     let none = Presence::default();
     for (began, call) in &history.counts {
-        let (producer, Some((returned, count))) = (call.asked, &call.answer) else { continue };
+        let (producer, Some((returned, count))) = (call.request, &call.response) else { continue };
         let presence = producers.get(&producer).unwrap_or(&none);
         let least = below(&presence.certain, *began);
         let most = below(&presence.possible, *returned);
@@ -39,18 +39,18 @@ pub(super) fn check(
             });
         }
     }
-    check_rise(history, findings);
+    check_monotonic(history, findings);
 }
 
 /// Computes the bounds for each producer. Falls back to the client's send and acknowledgement events if a shard's order is contradictory or
 /// an acknowledged record is lost. Both cases are reported elsewhere.
-fn presences(history: &History, windows: &BTreeMap<ShardId, Vec<Window>>, places: &Places) -> BTreeMap<u64, Presence> {
+fn presences(history: &History, windows: &BTreeMap<ShardId, Vec<Window>>, positions: &RecordPositions) -> BTreeMap<u64, Presence> {
     let mut producers: BTreeMap<u64, Presence> = BTreeMap::new();
     for (sent_at, call) in &history.appends {
-        let presence = producers.entry(call.asked.producer).or_default();
-        for record in &call.asked.records {
+        let presence = producers.entry(call.request.producer).or_default();
+        for record in &call.request.records {
             let known = Window { after: *sent_at, by: call.stored() };
-            let window = match places.get(&record.id) {
+            let window = match positions.get(&record.id) {
                 Some((shard, position)) => windows.get(shard).map_or(known, |of_shard| of_shard[*position]),
                 None if known.by.is_some() => known,
                 None => continue,
@@ -67,10 +67,10 @@ fn presences(history: &History, windows: &BTreeMap<ShardId, Vec<Window>>, places
 }
 
 /// Checks that successive counts never decrease, since records are never removed.
-fn check_rise(history: &History, findings: &mut Findings) {
+fn check_monotonic(history: &History, findings: &mut Violations) {
     let answered = history.counts.values().filter_map(|call| {
-        let (at, count) = call.answer.as_ref()?;
-        Some((*at, call.asked, *count))
+        let (at, count) = call.response.as_ref()?;
+        Some((*at, call.request, *count))
     });
     let mut answered: Vec<(Event, u64, u64)> = answered.collect();
     answered.sort_unstable();
@@ -81,7 +81,7 @@ fn check_rise(history: &History, findings: &mut Findings) {
             let most = highest.entry(producer).or_insert((count, at));
             *most = (*most).max((count, at));
         }
-        let (producer, Some((returned, count))) = (call.asked, &call.answer) else { continue };
+        let (producer, Some((returned, count))) = (call.request, &call.response) else { continue };
         if let Some((most, at)) = highest.get(&producer).filter(|(most, _)| most > count) {
             findings.add(Rule::Count, || {
                 format!(

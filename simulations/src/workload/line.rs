@@ -5,7 +5,7 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::naive::Set;
+use crate::reference::LabelMap;
 
 /// Values of the `level` field. Ingest detects each of them as the log level of the same name.
 pub const LEVELS: [&str; 4] = ["debug", "info", "warn", "error"];
@@ -41,7 +41,7 @@ impl Format {
 }
 
 /// Returns the labels of a client's stream.
-pub fn labels(client: u64, stream: u64) -> Set {
+pub fn labels(client: u64, stream: u64) -> LabelMap {
     let tier = TIERS[usize::try_from(client).expect("few clients") % TIERS.len()];
     let labels = [
         ("app", "sim".to_owned()),
@@ -55,7 +55,7 @@ pub fn labels(client: u64, stream: u64) -> Set {
 }
 
 /// The field values of a record.
-pub struct Fields {
+pub struct LineFields {
     level: &'static str,
     status: &'static str,
     took: &'static str,
@@ -65,7 +65,7 @@ pub struct Fields {
     pub trace: Option<&'static str>,
 }
 
-impl Fields {
+impl LineFields {
     /// Derives the field values from a record id.
     pub fn of(id: u64) -> Self {
         let bits = xxh3_64(&id.to_le_bytes());
@@ -90,7 +90,7 @@ impl Fields {
 
 /// Formats the line of a record.
 pub fn write(id: u64, client: u64, format: Format, words: &str) -> String {
-    let Fields { level, status, took, size, number, .. } = Fields::of(id);
+    let LineFields { level, status, took, size, number, .. } = LineFields::of(id);
     match format {
         Format::Logfmt => {
             let text = format!(
@@ -115,14 +115,14 @@ pub fn filter(id: u64) -> String {
 }
 
 /// Parses the id at the start of a line, without verifying the checksum.
-pub fn named(line: &str) -> Option<u64> {
+pub fn unverified_id(line: &str) -> Option<u64> {
     let rest = line.strip_prefix("id=").or_else(|| line.strip_prefix(r#"{"id":"#))?;
     rest.split([' ', ',']).next()?.parse().ok()
 }
 
 /// Returns the id of a line, or `None` if its checksum does not match.
 pub fn id(line: &str) -> Option<u64> {
-    let id = named(line)?;
+    let id = unverified_id(line)?;
     let (text, sum) = if line.starts_with('{') {
         let (text, sum) = line.rsplit_once(r#","sum":""#)?;
         (text, sum.strip_suffix("\"}")?)
@@ -159,8 +159,8 @@ mod tests {
             };
             let found = |id| {
                 let (labels, line) = (labels(0, 0), write(id, 0, format, "db "));
-                let record = crate::naive::Record { timestamp: 0, place: (0, 0), labels, metadata: Vec::new(), line };
-                crate::naive::passed(&record, &logs).is_some()
+                let record = crate::reference::Record { timestamp: 0, position: (0, 0), labels, metadata: Vec::new(), line };
+                crate::reference::apply_pipeline(&record, &logs).is_some()
             };
             assert!(found(id) && !found(other), "{text}");
         }

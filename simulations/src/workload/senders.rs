@@ -18,50 +18,50 @@ use std::time::Duration;
 
 use axum::http::Method;
 use millpond::limits;
-use millpond::protocol::{Framing, Preset};
+use millpond::protocol::{Framing, DecodeOptions};
 use millpond_actors::listeners::relay::Relay;
 use millpond_actors::listeners::stream;
 use tokio::io::{AsyncWriteExt as _, join, simplex};
 use tokio::time::{sleep, timeout};
 
-use super::{AGAIN, MILLISECOND, Workload};
-use crate::case::Senders;
+use super::{RETRY_DELAY, MILLISECOND, Workload};
+use crate::case::SenderKnobs;
 use crate::client::call;
-use crate::draw::Dice;
+use crate::generator::SimRng;
 use crate::node::Node;
-pub(super) use ledger::{Ledger, Shown};
+pub(super) use ledger::{SenderLedger, ReturnedRecord};
 pub(super) use wire::UNREADABLE;
-use wire::{Message, Time};
+use wire::{Message, SentTimestamp};
 
 /// The tenant whose streams an operator may limit.
-pub(crate) const CROWDED: &str = "crowded";
+pub(crate) const STREAM_LIMITED_TENANT: &str = "crowded";
 /// The tenant of the other senders.
-const ROOMY: &str = "senders";
+const UNLIMITED_TENANT: &str = "senders";
 /// Maximum distinct messages per batch.
 const MESSAGES_MAX: u64 = 5;
 /// Offset of a far-future timestamp, in nanoseconds. It is well beyond any node's clock.
 const AHEAD: i64 = 400 * 86_400 * 1_000_000_000;
 /// Maximum attempts for a chunk that may exceed the stream limit.
-const CROWDED_ATTEMPTS: u64 = 4;
+const STREAM_LIMITED_ATTEMPTS: u64 = 4;
 /// Size of a connection's buffer. It is large enough that a sender never blocks.
 const CONNECTION_BYTES: usize = 64 << 10;
 
 /// The protocol and behaviour of a sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum SenderKind {
     Syslog,
     Gelf,
     /// Fluent forward without acknowledgements.
     ForwardUnacknowledged,
     Forward,
-    /// Fluent forward with a growing number of streams, as the tenant [`CROWDED`].
-    ForwardCrowded,
+    /// Fluent forward with a growing number of streams, as the tenant [`STREAM_LIMITED_TENANT`].
+    ForwardStreamLimited,
     Journald,
 }
 
-impl Kind {
+impl SenderKind {
     pub(super) const ALL: [Self; 6] =
-        [Self::Syslog, Self::Gelf, Self::ForwardUnacknowledged, Self::Forward, Self::ForwardCrowded, Self::Journald];
+        [Self::Syslog, Self::Gelf, Self::ForwardUnacknowledged, Self::Forward, Self::ForwardStreamLimited, Self::Journald];
 
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -69,7 +69,7 @@ impl Kind {
             Self::Gelf => "gelf",
             Self::ForwardUnacknowledged => "forward-unacknowledged",
             Self::Forward => "forward",
-            Self::ForwardCrowded => "forward-crowded",
+            Self::ForwardStreamLimited => "forward-crowded",
             Self::Journald => "journald",
         }
     }
@@ -78,40 +78,40 @@ impl Kind {
         match self {
             Self::Syslog => Framing::Syslog,
             Self::Gelf => Framing::Gelf,
-            Self::ForwardUnacknowledged | Self::Forward | Self::ForwardCrowded => Framing::Forward,
+            Self::ForwardUnacknowledged | Self::Forward | Self::ForwardStreamLimited => Framing::Forward,
             Self::Journald => Framing::Journal,
         }
     }
 
     /// Returns true if the sender expects an acknowledgement and retries without one.
     fn retries(self) -> bool {
-        matches!(self, Self::Forward | Self::ForwardCrowded | Self::Journald)
+        matches!(self, Self::Forward | Self::ForwardStreamLimited | Self::Journald)
     }
 }
 
-pub(super) struct Sender {
+pub(super) struct StreamSender {
     workload: Arc<Workload>,
-    kind: Kind,
-    dice: Dice,
+    kind: SenderKind,
+    rng: SimRng,
     /// Number of batches so far, also used as the batch id.
     batches: u64,
     /// Number of connections or uploads for the current batch.
     attempts: u64,
 }
 
-impl Sender {
-    pub(super) fn new(workload: Arc<Workload>, kind: Kind, dice: Dice) -> Self {
-        Self { workload, kind, dice, batches: 0, attempts: 0 }
+impl StreamSender {
+    pub(super) fn new(workload: Arc<Workload>, kind: SenderKind, rng: SimRng) -> Self {
+        Self { workload, kind, rng, batches: 0, attempts: 0 }
     }
 
     /// Sends batches until fault injection ends.
-    pub(super) async fn run(mut self, Senders { pause_ms, unusable_times }: Senders) {
+    pub(super) async fn run(mut self, SenderKnobs { pause_ms, unusable_times }: SenderKnobs) {
         while !self.workload.is_ending() {
             let messages = self.messages(unusable_times);
             let mut acknowledged = 0;
             for _ in 0..self.repeats() {
                 acknowledged += self.send(&messages).await;
-                sleep(Duration::from_millis(self.dice.between(1, 2 * pause_ms))).await;
+                sleep(Duration::from_millis(self.rng.between(1, 2 * pause_ms))).await;
                 if self.workload.is_ending() {
                     break;
                 }
@@ -124,25 +124,25 @@ impl Sender {
 
     /// Returns how many times to send the same content as a new batch.
     fn repeats(&mut self) -> u64 {
-        if self.dice.one_in(3) { self.dice.between(2, 3) } else { 1 }
+        if self.rng.one_in(3) { self.rng.between(2, 3) } else { 1 }
     }
 
     fn messages(&mut self, unusable_times: bool) -> Vec<Message> {
         let now = self.workload.now();
         let now = now - now % MILLISECOND;
         // Half of the batches have only valid timestamps, because only those can be mistaken for a retry based on their content.
-        let usable = Time::Usable(now);
-        let odd = *self.dice.pick(&[usable, usable, Time::FarAhead(now + AHEAD), Time::Unreadable]);
+        let usable = SentTimestamp::Usable(now);
+        let odd = *self.rng.pick(&[usable, usable, SentTimestamp::FarAhead(now + AHEAD), SentTimestamp::Unreadable]);
         // A syslog message with an unparsable timestamp has no valid header, so the whole message would become the line.
-        let is_sent = unusable_times && (self.kind, odd) != (Kind::Syslog, Time::Unreadable);
+        let is_sent = unusable_times && (self.kind, odd) != (SenderKind::Syslog, SentTimestamp::Unreadable);
         let odd = if is_sent { odd } else { usable };
         let mut messages = Vec::new();
-        for _ in 0..self.dice.between(1, MESSAGES_MAX) {
-            let time = *self.dice.pick(&[usable, odd]);
-            let is_new = self.kind == Kind::ForwardCrowded && self.dice.one_in(3);
-            let stream = if is_new { 2 + self.batches } else { self.dice.below(2) };
+        for _ in 0..self.rng.between(1, MESSAGES_MAX) {
+            let time = *self.rng.pick(&[usable, odd]);
+            let is_new = self.kind == SenderKind::ForwardStreamLimited && self.rng.one_in(3);
+            let stream = if is_new { 2 + self.batches } else { self.rng.below(2) };
             let message = self.workload.ledger().message(self.kind.name(), time, format!("service-{stream}"));
-            messages.extend(std::iter::repeat_n(message, if self.dice.one_in(5) { 2 } else { 1 }));
+            messages.extend(std::iter::repeat_n(message, if self.rng.one_in(5) { 2 } else { 1 }));
         }
         messages
     }
@@ -154,13 +154,13 @@ impl Sender {
         let copies = if self.kind.retries() { 1 } else { self.repeats() };
         // A node without a majority has no trusted time, and keeps a far-future timestamp. A retry on another node may replace that
         // timestamp, and then counts as a different request.
-        let versions = if messages.iter().any(|message| matches!(message.time, Time::FarAhead(_))) { 2 } else { 1 };
+        let versions = if messages.iter().any(|message| matches!(message.time, SentTimestamp::FarAhead(_))) { 2 } else { 1 };
         (0..copies * versions).for_each(|_| self.workload.ledger().sent(messages));
         let body = wire::encode(self.kind.framing(), messages, self.kind.retries().then_some(self.batches));
         let acknowledged =
-            if self.kind.retries() { self.insist(&body).await } else { self.attempt(&body, copies).await };
+            if self.kind.retries() { self.send_with_retries(&body).await } else { self.attempt(&body, copies).await };
         // An upload is only deduplicated by its body if every entry has a valid timestamp.
-        if self.kind == Kind::Journald && messages.iter().any(|message| !matches!(message.time, Time::Usable(_))) {
+        if self.kind == SenderKind::Journald && messages.iter().any(|message| !matches!(message.time, SentTimestamp::Usable(_))) {
             (versions..self.attempts * versions).for_each(|_| self.workload.ledger().sent(messages));
         }
         let (name, first) = (self.kind.name(), messages[0].number);
@@ -173,14 +173,14 @@ impl Sender {
     }
 
     /// Retries the same bytes until they are acknowledged. Only the sender that can exceed the stream limit gives up.
-    async fn insist(&mut self, body: &[u8]) -> bool {
+    async fn send_with_retries(&mut self, body: &[u8]) -> bool {
         while !self.attempt(body, 1).await {
-            if self.kind == Kind::ForwardCrowded && (self.attempts == CROWDED_ATTEMPTS || self.workload.is_ending()) {
+            if self.kind == SenderKind::ForwardStreamLimited && (self.attempts == STREAM_LIMITED_ATTEMPTS || self.workload.is_ending()) {
                 return false;
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
-        if self.dice.one_in(4) && !self.workload.is_ending() && self.attempt(body, 1).await {
+        if self.rng.one_in(4) && !self.workload.is_ending() && self.attempt(body, 1).await {
             self.workload.observed.saw("acknowledged batch sent again");
         }
         true
@@ -189,14 +189,14 @@ impl Sender {
     /// Makes one connection or upload to a random node. Returns whether it was acknowledged.
     async fn attempt(&mut self, body: &[u8], copies: u64) -> bool {
         self.attempts += 1;
-        let node = Arc::clone(self.dice.pick(&self.workload.nodes_on()));
-        if self.kind == Kind::Journald {
-            let headers = [("content-type", "application/vnd.fdo.journal"), ("x-scope-orgid", ROOMY)];
+        let node = Arc::clone(self.rng.pick(&self.workload.nodes_on()));
+        if self.kind == SenderKind::Journald {
+            let headers = [("content-type", "application/vnd.fdo.journal"), ("x-scope-orgid", UNLIMITED_TENANT)];
             let response = call(&node, Method::POST, "/upload", &headers, body.to_vec().into()).await;
             return response.is_some_and(|response| response.status.is_success());
         }
         let Some((ended_well, response)) = self.connect(&node, body, copies).await else { return false };
-        if self.kind == Kind::ForwardCrowded && ended_well && response.is_empty() {
+        if self.kind == SenderKind::ForwardStreamLimited && ended_well && response.is_empty() {
             self.workload.observed.saw("acknowledgement withheld");
         }
         if self.kind.retries() { response == wire::ack(self.batches) } else { ended_well }
@@ -205,10 +205,10 @@ impl Sender {
     /// Writes copies of `body` to one connection and closes it. Returns whether the node read it to the end, and the node's response.
     async fn connect(&mut self, node: &Node, body: &[u8], copies: u64) -> Option<(bool, Vec<u8>)> {
         let up = node.up()?;
-        let tenant = if self.kind == Kind::ForwardCrowded { CROWDED } else { ROOMY };
-        let relay = Relay::new(up.entrance.ingest_handler().clone(), self.kind.framing(), tenant, Preset::default());
+        let tenant = if self.kind == SenderKind::ForwardStreamLimited { STREAM_LIMITED_TENANT } else { UNLIMITED_TENANT };
+        let relay = Relay::new(up.http.ingest_handler().clone(), self.kind.framing(), tenant, DecodeOptions::default());
         let ((incoming, mut outgoing), mut response) = (simplex(CONNECTION_BYTES), Vec::new());
-        let gap = Duration::from_millis(self.dice.scaled(1, 200));
+        let gap = Duration::from_millis(self.rng.log_uniform(1, 200));
         let writing = async {
             for _ in 0..copies {
                 outgoing.write_all(body).await.expect("the read half is open");
@@ -221,7 +221,7 @@ impl Sender {
         let serving = timeout(limits::INGEST_DEADLINE, stream::serve(&relay, join(incoming, &mut response), pending()));
         let ended_well = tokio::select! {
             biased;
-            () = up.life.ended() => false,
+            () = up.incarnation.ended() => false,
             () = writing => false,
             served = serving => matches!(served, Ok(Ok(()))),
         };

@@ -3,7 +3,7 @@
 //! A principal is *restricted* if it is bound to tenants or limited by a selector. It may view the cluster if it has the required role, but
 //! may not change it, because a backup, a restore or a new node gives access to the records of every tenant.
 
-use super::{AUDIT_TENANT, AccessError, Grant, Identity, Role, TenantLimits, Token};
+use super::{AUDIT_TENANT, AccessError, Grant, Principal, Role, TenantLimits, Token};
 
 /// An operation that requires authorization.
 #[derive(Clone, Copy, Debug)]
@@ -17,7 +17,7 @@ pub enum Operation<'a> {
     /// List or revoke a token. `None` if no token has the given name.
     ManageToken(Option<&'a Token>),
     /// Read the limits of this tenant.
-    SeeLimits(&'a str),
+    ViewLimits(&'a str),
     /// Replace the limits of a tenant.
     SetLimits { tenant: &'a str, before: TenantLimits, after: TenantLimits },
 }
@@ -34,18 +34,18 @@ impl Grant {
     fn contains(&self, other: &Self) -> bool {
         let tenants = self.tenants.is_empty() || !other.tenants.is_empty() && other.tenants.is_subset(&self.tenants);
         // A selector does not restrict writes.
-        let only_sends = other.roles.iter().all(|role| *role == Role::Write);
-        tenants && (only_sends || self.matchers.iter().all(|matcher| other.matchers.contains(matcher)))
+        let write_only = other.roles.iter().all(|role| *role == Role::Write);
+        tenants && (write_only || self.matchers.iter().all(|matcher| other.matchers.contains(matcher)))
     }
 }
 
-impl Identity {
+impl Principal {
     /// Checks that this principal may perform the operation.
     pub fn authorize(&self, operation: Operation<'_>) -> Result<(), AccessError> {
         let name = || self.name.to_string();
         let require = |holds: bool, error: &dyn Fn() -> AccessError| if holds { Ok(()) } else { Err(error()) };
         match operation {
-            Operation::Use(role) => require(self.has(role), &|| AccessError::Role { name: name(), role }),
+            Operation::Use(role) => require(self.has_role(role), &|| AccessError::MissingRole { name: name(), role }),
             Operation::ClusterWide(role) => {
                 self.authorize(Operation::Use(role))?;
                 require(!self.grant.is_restricted(), &|| AccessError::Restricted { name: name() })
@@ -68,15 +68,15 @@ impl Identity {
                 let is_own = token.is_some_and(|token| self.grant.contains(&token.grant));
                 require(is_own || !self.grant.is_restricted(), &|| AccessError::OtherToken { name: name() })
             }
-            Operation::SeeLimits(tenant) => {
+            Operation::ViewLimits(tenant) => {
                 self.authorize(Operation::Use(Role::Operate))?;
-                self.may_touch(tenant)
+                self.check_tenant_access(tenant)
             }
             Operation::SetLimits { tenant, before, after } => {
                 self.authorize(Operation::Use(Role::Admin))?;
-                self.may_touch(tenant)?;
+                self.check_tenant_access(tenant)?;
                 // Limits apply to streams outside a selector too, and a limit on the audit log hides or delays its records.
-                if self.is_narrowed() || tenant == AUDIT_TENANT {
+                if self.has_stream_selector() || tenant == AUDIT_TENANT {
                     return self.authorize(Operation::ClusterWide(Role::Admin));
                 }
                 let allowed = !self.grant.is_restricted() || after.is_within(&before);

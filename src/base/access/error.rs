@@ -1,7 +1,7 @@
 //! Authentication and authorization errors.
 
 use super::Role;
-use crate::class::Class;
+use crate::class::ErrorClass;
 use crate::limits;
 
 /// The reason why a request is denied.
@@ -10,34 +10,34 @@ pub enum AccessError {
     #[error(
         "authentication required: send a token as `Authorization: Bearer TOKEN`, or as the password of Basic authentication"
     )]
-    Nobody,
+    MissingCredentials,
     #[error("unknown token: it was never issued, or has been revoked")]
-    Unknown,
+    UnknownToken,
     #[error("the token `{name}` has expired")]
     Expired { name: String },
     /// The JWT has an invalid signature or invalid claims.
     #[error("the JWT is rejected: {why}")]
-    Claims { why: String },
+    InvalidJwt { why: String },
     /// The JWT's signing key is unknown or has not been fetched yet.
     #[error("the JWT is rejected: its signing key is not a known key of `{issuer}`")]
-    NoKey { issuer: String },
+    UnknownSigningKey { issuer: String },
     #[error("`{name}` is not authorized: this request needs the role {role}")]
-    Role { name: String, role: Role },
+    MissingRole { name: String, role: Role },
     #[error("`{name}` has no access to tenant `{tenant}`")]
     OtherTenant { name: String, tenant: String },
     /// The principal has several tenants and the request names none.
     #[error("the tenant is ambiguous: set X-Scope-OrgID to one of {}", tenants.join(", "))]
-    WhichTenant { tenants: Vec<String> },
+    AmbiguousTenant { tenants: Vec<String> },
     #[error(
         "invalid tenant name in X-Scope-OrgID: use 1 to {} of the characters a-z A-Z 0-9 ! - _ . * ' ( )",
         limits::TENANT_BYTES_MAX
     )]
-    TenantName,
+    InvalidTenantName,
     #[error("X-Scope-OrgID names {tenants} tenants, but a query can cover at most {}", limits::TENANTS_PER_QUERY_MAX)]
     TooManyTenants { tenants: usize },
     /// The response would describe streams outside the selector.
     #[error("`{name}` is limited to some streams; this request needs access to all streams")]
-    Narrowed { name: String },
+    LimitedToSomeStreams { name: String },
     /// The operation affects the whole cluster.
     #[error(
         "`{name}` is limited to some tenants or streams, and this request affects the whole cluster: use a credential without tenants \
@@ -75,24 +75,24 @@ pub enum AccessError {
     TokenInPath,
     /// This node's cluster state may be too stale to validate tokens.
     #[error("this node cannot check tokens because it is not up to date with the cluster: retry, or use another node")]
-    Stale,
+    StaleClusterState,
     /// This node has not fetched any keys of the issuer yet.
     #[error("this node has not yet fetched the keys of `{issuer}`: retry, or use another node")]
-    KeysUnread { issuer: String },
+    KeysNotFetched { issuer: String },
 }
 
 impl AccessError {
-    pub fn class(&self) -> Class {
-        if matches!(self, Self::Stale | Self::KeysUnread { .. }) { Class::Retry } else { Class::Refuse }
+    pub fn class(&self) -> ErrorClass {
+        if matches!(self, Self::StaleClusterState | Self::KeysNotFetched { .. }) { ErrorClass::Retry } else { ErrorClass::Refuse }
     }
 
     /// Returns the name of the principal, if known.
-    pub fn who(&self) -> Option<&str> {
+    pub fn principal_name(&self) -> Option<&str> {
         match self {
             Self::Expired { name }
-            | Self::Role { name, .. }
+            | Self::MissingRole { name, .. }
             | Self::OtherTenant { name, .. }
-            | Self::Narrowed { name }
+            | Self::LimitedToSomeStreams { name }
             | Self::Restricted { name }
             | Self::WiderToken { name }
             | Self::LongerToken { name, .. }
@@ -100,26 +100,26 @@ impl AccessError {
             | Self::HigherLimits { name }
             | Self::WritesAudit { name }
             | Self::ReadsAudit { name } => Some(name),
-            Self::Nobody
-            | Self::Unknown
-            | Self::Claims { .. }
-            | Self::NoKey { .. }
-            | Self::WhichTenant { .. }
-            | Self::TenantName
+            Self::MissingCredentials
+            | Self::UnknownToken
+            | Self::InvalidJwt { .. }
+            | Self::UnknownSigningKey { .. }
+            | Self::AmbiguousTenant { .. }
+            | Self::InvalidTenantName
             | Self::TooManyTenants { .. }
             | Self::TokenInPath
-            | Self::Stale
-            | Self::KeysUnread { .. } => None,
+            | Self::StaleClusterState
+            | Self::KeysNotFetched { .. } => None,
         }
     }
 
     /// Returns whether authentication failed, as opposed to authorization.
-    pub fn is_of_login(&self) -> bool {
-        matches!(self, Self::Nobody | Self::Unknown | Self::Expired { .. } | Self::Claims { .. } | Self::NoKey { .. })
+    pub fn is_authentication_failure(&self) -> bool {
+        matches!(self, Self::MissingCredentials | Self::UnknownToken | Self::Expired { .. } | Self::InvalidJwt { .. } | Self::UnknownSigningKey { .. })
     }
 
     /// Returns whether the request is invalid regardless of who sent it.
-    pub fn is_of_request(&self) -> bool {
-        matches!(self, Self::WhichTenant { .. } | Self::TenantName | Self::TooManyTenants { .. } | Self::TokenInPath)
+    pub fn is_bad_request(&self) -> bool {
+        matches!(self, Self::AmbiguousTenant { .. } | Self::InvalidTenantName | Self::TooManyTenants { .. } | Self::TokenInPath)
     }
 }

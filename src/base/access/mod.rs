@@ -1,9 +1,9 @@
 //! Access control: roles, grants, and their effect on requests.
 //!
-//! An [`Identity`] is the result of authenticating a token, certificate or JWT. It determines the caller's roles, tenants and visible
+//! An [`Principal`] is the result of authenticating a token, certificate or JWT. It determines the caller's roles, tenants and visible
 //! streams. This module knows nothing about HTTP requests or routes, and `cluster` stores the tokens.
 
-mod allowance;
+mod rate_limit;
 mod authorize;
 mod error;
 mod redact;
@@ -19,12 +19,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::matcher::Matcher;
 
-pub use allowance::{Allowance, Rate};
+pub use rate_limit::{TenantRateLimiter, RateLimit};
 pub use authorize::Operation;
 pub use error::AccessError;
 pub use redact::{REDACTED, TOKEN_PREFIX, contains_token, redact};
 pub use tenant::{AUDIT_TENANT, SINGLE_TENANT, TenantLimits, check_tenant};
-pub use token::{Access, Token, TokenHash};
+pub use token::{AccessState, Token, TokenHash};
 
 /// A set of permitted actions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -80,7 +80,7 @@ pub struct Grant {
 
 /// An authenticated caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct Principal {
     /// The name shown in errors and in the audit log.
     pub name: Arc<str>,
     pub grant: Grant,
@@ -89,24 +89,24 @@ pub struct Identity {
     pub expires: Option<i64>,
 }
 
-impl Identity {
+impl Principal {
     /// Returns the anonymous admin that is used when authentication is off.
-    pub fn anybody() -> Self {
-        Self::of_role("anybody", Role::Admin)
+    pub fn anonymous_admin() -> Self {
+        Self::with_role("anybody", Role::Admin)
     }
 
     /// Returns a principal with one role in all tenants.
-    pub fn of_role(name: &str, role: Role) -> Self {
+    pub fn with_role(name: &str, role: Role) -> Self {
         Self { name: name.into(), grant: Grant { roles: [role].into(), ..Grant::default() }, expires: None }
     }
 
     /// Returns whether the principal has a role. An admin has every role.
-    pub fn has(&self, role: Role) -> bool {
+    pub fn has_role(&self, role: Role) -> bool {
         self.grant.roles.contains(&role) || self.grant.roles.contains(&Role::Admin)
     }
 
     /// Returns whether a selector limits the principal to some streams.
-    pub fn is_narrowed(&self) -> bool {
+    pub fn has_stream_selector(&self) -> bool {
         !self.grant.matchers.is_empty()
     }
 
@@ -114,12 +114,12 @@ impl Identity {
     ///
     /// # Errors
     /// Fails if the tenant is not permitted or is the audit tenant, or if the principal has several tenants and the request names none.
-    pub fn sends_for<'a>(&'a self, named: Option<&'a str>) -> Result<&'a str, AccessError> {
+    pub fn write_tenant<'a>(&'a self, named: Option<&'a str>) -> Result<&'a str, AccessError> {
         let own = || self.grant.tenants.iter().filter(|tenant| *tenant != AUDIT_TENANT);
         let tenant = match named {
-            Some(named) => self.may_name(named).map(|()| named)?,
+            Some(named) => self.check_requested_tenant(named).map(|()| named)?,
             None if self.grant.tenants.is_empty() => SINGLE_TENANT,
-            None if own().count() > 1 => return Err(AccessError::WhichTenant { tenants: own().cloned().collect() }),
+            None if own().count() > 1 => return Err(AccessError::AmbiguousTenant { tenants: own().cloned().collect() }),
             None => own().next().map_or(AUDIT_TENANT, String::as_str),
         };
         if tenant == AUDIT_TENANT {
@@ -134,7 +134,7 @@ impl Identity {
     ///
     /// # Errors
     /// Fails if a tenant is not permitted or has an invalid name.
-    pub fn asks_of(&self, named: Option<&str>) -> Result<Option<String>, AccessError> {
+    pub fn query_tenants(&self, named: Option<&str>) -> Result<Option<String>, AccessError> {
         let tenants = &self.grant.tenants;
         let Some(named) = named else {
             let own = tenants.iter().map(String::as_str).filter(|tenant| *tenant != AUDIT_TENANT || tenants.len() == 1);
@@ -144,19 +144,19 @@ impl Identity {
         if names.len() > crate::limits::TENANTS_PER_QUERY_MAX {
             return Err(AccessError::TooManyTenants { tenants: names.len() });
         }
-        names.iter().try_for_each(|name| self.may_name(name))?;
-        if names.contains(AUDIT_TENANT) && !tenants.contains(AUDIT_TENANT) && !self.has(Role::Operate) {
+        names.iter().try_for_each(|name| self.check_requested_tenant(name))?;
+        if names.contains(AUDIT_TENANT) && !tenants.contains(AUDIT_TENANT) && !self.has_role(Role::Operate) {
             return Err(AccessError::ReadsAudit { name: self.name.to_string() });
         }
         Ok(Some(names.into_iter().collect::<Vec<_>>().join("|")))
     }
 
-    fn may_name(&self, tenant: &str) -> Result<(), AccessError> {
+    fn check_requested_tenant(&self, tenant: &str) -> Result<(), AccessError> {
         check_tenant(tenant)?;
-        self.may_touch(tenant)
+        self.check_tenant_access(tenant)
     }
 
-    fn may_touch(&self, tenant: &str) -> Result<(), AccessError> {
+    fn check_tenant_access(&self, tenant: &str) -> Result<(), AccessError> {
         let tenants = &self.grant.tenants;
         if tenants.is_empty() || tenants.contains(tenant) {
             return Ok(());

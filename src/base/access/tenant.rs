@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{AccessError, Rate};
+use super::{AccessError, RateLimit};
 use crate::limits;
 
 /// The tenant used when a request names none.
@@ -14,7 +14,7 @@ pub const AUDIT_TENANT: &str = "audit";
 pub fn check_tenant(name: &str) -> Result<(), AccessError> {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"!-_.*'()".contains(&byte);
     let fits = (1..=limits::TENANT_BYTES_MAX).contains(&name.len()) && name.bytes().all(allowed);
-    if fits && name != "." && name != ".." { Ok(()) } else { Err(AccessError::TenantName) }
+    if fits && name != "." && name != ".." { Ok(()) } else { Err(AccessError::InvalidTenantName) }
 }
 
 /// The limits of a tenant. If a limit is unset, only the node's own limits apply.
@@ -37,9 +37,9 @@ pub struct TenantLimits {
 
 impl TenantLimits {
     /// Returns the ingest rate limit, if one is set.
-    pub fn rate(&self) -> Option<Rate> {
+    pub fn rate(&self) -> Option<RateLimit> {
         let bytes = self.rate_bytes?.max(1);
-        Some(Rate { bytes, burst: self.burst_bytes.unwrap_or(0).max(bytes.saturating_mul(limits::BURST_SECONDS)) })
+        Some(RateLimit { bytes, burst: self.burst_bytes.unwrap_or(0).max(bytes.saturating_mul(limits::BURST_SECONDS)) })
     }
 
     /// Returns whether these limits are at least as strict as `other`.
@@ -54,7 +54,7 @@ impl TenantLimits {
 
     /// Returns the oldest timestamp that is visible and accepted at `now`, or `None` if there is no limit. Both are in nanoseconds since
     /// the Unix epoch.
-    pub fn oldest(&self, now: i64) -> Option<i64> {
+    pub fn retention_cutoff(&self, now: i64) -> Option<i64> {
         let kept = i128::from(self.retention_seconds?) * 1_000_000_000;
         Some(now.saturating_sub(i64::try_from(kept).unwrap_or(i64::MAX)))
     }

@@ -3,9 +3,9 @@
 use super::*;
 use crate::limits::{TENANT_BYTES_MAX, TENANTS_PER_QUERY_MAX};
 
-fn of(tenants: &[&str]) -> Identity {
+fn reader_of(tenants: &[&str]) -> Principal {
     let tenants = tenants.iter().map(|tenant| (*tenant).to_owned()).collect();
-    Identity {
+    Principal {
         name: "ci".into(),
         grant: Grant { roles: [Role::Read].into(), tenants, matchers: Vec::new() },
         expires: None,
@@ -14,78 +14,78 @@ fn of(tenants: &[&str]) -> Identity {
 
 #[test]
 fn an_admin_has_every_role_and_others_have_their_own() {
-    let anybody = Identity::anybody();
-    assert!(Role::ALL.into_iter().all(|role| anybody.has(role)));
-    assert_eq!(Role::ALL.map(|role| of(&[]).has(role)), [false, true, false, false]);
+    let anybody = Principal::anonymous_admin();
+    assert!(Role::ALL.into_iter().all(|role| anybody.has_role(role)));
+    assert_eq!(Role::ALL.map(|role| reader_of(&[]).has_role(role)), [false, true, false, false]);
     assert_eq!(Role::ALL.map(|role| role.to_string().parse()), Role::ALL.map(Ok));
     assert!("root".parse::<Role>().unwrap_err().contains("expected write, read"));
 }
 
 #[test]
 fn writes_go_to_the_named_tenant_or_the_principals_only_tenant() {
-    assert_eq!(of(&[]).sends_for(None), Ok(SINGLE_TENANT));
-    assert_eq!(of(&[]).sends_for(Some("a")), Ok("a"));
-    assert_eq!(of(&["a"]).sends_for(None), Ok("a"));
-    assert!(matches!(of(&["a"]).sends_for(Some("b")), Err(AccessError::OtherTenant { .. })));
-    assert!(matches!(of(&["a", "b"]).sends_for(None), Err(AccessError::WhichTenant { .. })));
-    assert_eq!(of(&["a", "b"]).sends_for(Some("b")), Ok("b"));
-    assert_eq!(of(&[]).sends_for(Some("a|b")), Err(AccessError::TenantName));
+    assert_eq!(reader_of(&[]).write_tenant(None), Ok(SINGLE_TENANT));
+    assert_eq!(reader_of(&[]).write_tenant(Some("a")), Ok("a"));
+    assert_eq!(reader_of(&["a"]).write_tenant(None), Ok("a"));
+    assert!(matches!(reader_of(&["a"]).write_tenant(Some("b")), Err(AccessError::OtherTenant { .. })));
+    assert!(matches!(reader_of(&["a", "b"]).write_tenant(None), Err(AccessError::AmbiguousTenant { .. })));
+    assert_eq!(reader_of(&["a", "b"]).write_tenant(Some("b")), Ok("b"));
+    assert_eq!(reader_of(&[]).write_tenant(Some("a|b")), Err(AccessError::InvalidTenantName));
 }
 
 #[test]
 fn a_query_covers_the_named_tenants_or_all_permitted_ones() {
     let asks =
-        |identity: Identity, named| identity.asks_of(named).map(|asked| asked.unwrap_or_else(|| "all".to_owned()));
-    assert_eq!(asks(of(&[]), None), Ok("all".to_owned()));
-    assert_eq!(asks(of(&[]), Some("b|a|b")), Ok("a|b".to_owned()));
-    assert_eq!(asks(of(&["a", "b"]), None), Ok("a|b".to_owned()));
-    assert_eq!(asks(of(&["a", "b"]), Some("b")), Ok("b".to_owned()));
-    assert!(matches!(asks(of(&["a", "b"]), Some("a|c")), Err(AccessError::OtherTenant { .. })));
+        |principal: Principal, named| principal.query_tenants(named).map(|request| request.unwrap_or_else(|| "all".to_owned()));
+    assert_eq!(asks(reader_of(&[]), None), Ok("all".to_owned()));
+    assert_eq!(asks(reader_of(&[]), Some("b|a|b")), Ok("a|b".to_owned()));
+    assert_eq!(asks(reader_of(&["a", "b"]), None), Ok("a|b".to_owned()));
+    assert_eq!(asks(reader_of(&["a", "b"]), Some("b")), Ok("b".to_owned()));
+    assert!(matches!(asks(reader_of(&["a", "b"]), Some("a|c")), Err(AccessError::OtherTenant { .. })));
     let long = "t".repeat(TENANT_BYTES_MAX + 1);
     for wrong in ["", "a|", "a/b", "..", &long] {
-        assert_eq!(asks(of(&[]), Some(wrong)), Err(AccessError::TenantName), "{wrong}");
+        assert_eq!(asks(reader_of(&[]), Some(wrong)), Err(AccessError::InvalidTenantName), "{wrong}");
     }
     let many: Vec<String> = (0..=TENANTS_PER_QUERY_MAX).map(|number| number.to_string()).collect();
-    assert!(matches!(asks(of(&[]), Some(&many.join("|"))), Err(AccessError::TooManyTenants { .. })));
+    assert!(matches!(asks(reader_of(&[]), Some(&many.join("|"))), Err(AccessError::TooManyTenants { .. })));
 }
 
 #[test]
 fn a_token_is_valid_until_it_expires() {
-    let token = Token { name: "ci".to_owned(), grant: of(&["a"]).grant, created: 1, expires: Some(10) };
-    let access = Access { tokens: [(TokenHash([7; 32]), token)].into(), ..Access::default() };
-    assert_eq!(access.identify(&TokenHash([7; 32]), 9), Ok(Identity { expires: Some(10), ..of(&["a"]) }));
-    assert!(matches!(access.identify(&TokenHash([7; 32]), 10), Err(AccessError::Expired { .. })));
-    assert_eq!(access.identify(&TokenHash([8; 32]), 9), Err(AccessError::Unknown));
+    let token = Token { name: "ci".to_owned(), grant: reader_of(&["a"]).grant, created: 1, expires: Some(10) };
+    let access = AccessState { tokens: [(TokenHash([7; 32]), token)].into(), ..AccessState::default() };
+    assert_eq!(access.authenticate(&TokenHash([7; 32]), 9), Ok(Principal { expires: Some(10), ..reader_of(&["a"]) }));
+    assert!(matches!(access.authenticate(&TokenHash([7; 32]), 10), Err(AccessError::Expired { .. })));
+    assert_eq!(access.authenticate(&TokenHash([8; 32]), 9), Err(AccessError::UnknownToken));
     assert!(!format!("{access:?}").contains("0707070707"));
 }
 
 #[test]
 fn no_principal_can_write_to_the_audit_log() {
-    let refused = |identity: Identity, named| matches!(identity.sends_for(named), Err(AccessError::WritesAudit { .. }));
-    assert!(refused(Identity::anybody(), Some(AUDIT_TENANT)));
-    assert!(refused(of(&[AUDIT_TENANT]), None) && refused(of(&["a", AUDIT_TENANT]), Some(AUDIT_TENANT)));
-    assert_eq!(of(&["a", AUDIT_TENANT]).sends_for(None), Ok("a"));
+    let refused = |principal: Principal, named| matches!(principal.write_tenant(named), Err(AccessError::WritesAudit { .. }));
+    assert!(refused(Principal::anonymous_admin(), Some(AUDIT_TENANT)));
+    assert!(refused(reader_of(&[AUDIT_TENANT]), None) && refused(reader_of(&["a", AUDIT_TENANT]), Some(AUDIT_TENANT)));
+    assert_eq!(reader_of(&["a", AUDIT_TENANT]).write_tenant(None), Ok("a"));
 }
 
 #[test]
 fn the_audit_log_is_queried_only_by_name_and_by_an_operator_or_a_token_bound_to_it() {
     let operator = |tenants| {
-        let mut identity = of(tenants);
-        identity.grant.roles.insert(Role::Operate);
-        identity
+        let mut principal = reader_of(tenants);
+        principal.grant.roles.insert(Role::Operate);
+        principal
     };
     let found = |tenants: &str| Ok(Some(tenants.to_owned()));
-    assert!(matches!(of(&[]).asks_of(Some("a|audit")), Err(AccessError::ReadsAudit { .. })));
-    assert!(matches!(operator(&["a"]).asks_of(Some("audit")), Err(AccessError::OtherTenant { .. })));
-    assert_eq!(operator(&[]).asks_of(Some("a|audit")), found("a|audit"));
-    assert_eq!(of(&["a", "audit"]).asks_of(Some("audit")), found("audit"));
-    assert_eq!(of(&["a", "audit"]).asks_of(None), found("a"));
-    assert_eq!(of(&["audit"]).asks_of(None), found("audit"));
+    assert!(matches!(reader_of(&[]).query_tenants(Some("a|audit")), Err(AccessError::ReadsAudit { .. })));
+    assert!(matches!(operator(&["a"]).query_tenants(Some("audit")), Err(AccessError::OtherTenant { .. })));
+    assert_eq!(operator(&[]).query_tenants(Some("a|audit")), found("a|audit"));
+    assert_eq!(reader_of(&["a", "audit"]).query_tenants(Some("audit")), found("audit"));
+    assert_eq!(reader_of(&["a", "audit"]).query_tenants(None), found("a"));
+    assert_eq!(reader_of(&["audit"]).query_tenants(None), found("audit"));
 }
 
 #[test]
 fn a_token_is_not_accepted_as_a_tenant_name() {
     let token = format!("{TOKEN_PREFIX}{}", "7".repeat(64));
-    assert_eq!(of(&[]).sends_for(Some(&token)), Err(AccessError::TenantName));
-    assert_eq!(of(&["a"]).asks_of(Some(&token)), Err(AccessError::TenantName));
+    assert_eq!(reader_of(&[]).write_tenant(Some(&token)), Err(AccessError::InvalidTenantName));
+    assert_eq!(reader_of(&["a"]).query_tenants(Some(&token)), Err(AccessError::InvalidTenantName));
 }

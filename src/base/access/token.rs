@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AccessError, Grant, Identity, TenantLimits};
+use super::{AccessError, Grant, Principal, TenantLimits};
 
 /// The SHA-256 hash of a token. The token itself is never stored.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -32,18 +32,18 @@ pub struct Token {
 
 /// The tokens and tenant limits of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Access {
+pub struct AccessState {
     pub tokens: BTreeMap<TokenHash, Token>,
     pub tenants: BTreeMap<String, TenantLimits>,
 }
 
-impl FromIterator<(TokenHash, Token)> for Access {
+impl FromIterator<(TokenHash, Token)> for AccessState {
     fn from_iter<T: IntoIterator<Item = (TokenHash, Token)>>(tokens: T) -> Self {
         Self { tokens: tokens.into_iter().collect(), ..Self::default() }
     }
 }
 
-impl Access {
+impl AccessState {
     /// Returns whether there are no tokens and no tenant limits.
     pub fn is_empty(&self) -> bool {
         self.tokens.is_empty() && self.tenants.is_empty()
@@ -62,12 +62,12 @@ impl Access {
     /// Authenticates a token by its hash.
     ///
     /// # Errors
-    /// Returns `Unknown` or `Expired`.
-    pub fn identify(&self, hash: &TokenHash, now: i64) -> Result<Identity, AccessError> {
-        let Token { name, grant, expires, .. } = self.tokens.get(hash).ok_or(AccessError::Unknown)?;
+    /// Returns `UnknownToken` or `Expired`.
+    pub fn authenticate(&self, hash: &TokenHash, now: i64) -> Result<Principal, AccessError> {
+        let Token { name, grant, expires, .. } = self.tokens.get(hash).ok_or(AccessError::UnknownToken)?;
         if expires.is_some_and(|expires| expires <= now) {
             return Err(AccessError::Expired { name: name.clone() });
         }
-        Ok(Identity { name: name.as_str().into(), grant: grant.clone(), expires: *expires })
+        Ok(Principal { name: name.as_str().into(), grant: grant.clone(), expires: *expires })
     }
 }

@@ -29,12 +29,12 @@ pub const OPERATORS_MAX: usize = 64;
 /// The maximum number of connections waiting for a reserved slot. Further ones wait in the listen queue.
 pub const CONNECTIONS_WAITING_MAX: usize = 256;
 /// How long a connection waits for a reserved slot. Requests on those slots finish within a few milliseconds.
-pub const PLACE_WAIT: Duration = Duration::from_millis(20);
+pub const SLOT_WAIT: Duration = Duration::from_millis(20);
 /// How long a connection waits for the slot of an idle client that is being disconnected. Closing is immediate, but a busy node may take a
 /// while to start it.
-pub const PLACE_GIVEN_WAIT: Duration = Duration::from_secs(1);
+pub const SLOT_EVICTION_WAIT: Duration = Duration::from_secs(1);
 /// The interval between log messages about exhausted connection slots.
-pub const CROWDED_LOG_EVERY: Duration = Duration::from_secs(10);
+pub const SLOTS_FULL_LOG_EVERY: Duration = Duration::from_secs(10);
 /// The listen backlog, sized for the burst of connections after a restart. If it overflows, clients wait a second or more. The kernel also
 /// limits it to `net.core.somaxconn`.
 pub const LISTEN_QUEUE: u32 = 4_096;
@@ -49,7 +49,7 @@ pub const SEGMENTS_OPEN_MAX: usize = 4_096;
 /// How long an idle connection is kept open. Load balancers keep theirs for minutes.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(900);
 /// How long a browser may cache a CORS preflight response. Configuration changes take effect after this time.
-pub const PERMISSION_LIFE: Duration = Duration::from_secs(600);
+pub const CORS_MAX_AGE: Duration = Duration::from_secs(600);
 /// How long a stopping listener waits for requests in progress.
 pub const CLOSE_WAIT: Duration = Duration::from_secs(4);
 /// The delay after a failure to accept a connection.
@@ -57,11 +57,11 @@ pub const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 /// The maximum number of concurrent streams per HTTP/2 connection.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 128;
 /// The interval at which certificate files are checked for changes.
-pub const CERTIFICATES_LOOK: Duration = Duration::from_secs(5);
+pub const CERTIFICATES_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long before a certificate expires the node starts to warn.
 pub const CERTIFICATE_WARNING: Duration = Duration::from_secs(30 * 86_400);
 /// The interval between those warnings.
-pub const CERTIFICATE_SAID_EVERY: Duration = Duration::from_secs(86_400);
+pub const CERTIFICATE_WARNING_EVERY: Duration = Duration::from_secs(86_400);
 /// The delay before responding to a failed login.
 pub const LOGIN_FAILED_WAIT: Duration = Duration::from_millis(500);
 /// The maximum number of failed logins that are delayed at once. Further ones get an immediate response.
@@ -79,15 +79,15 @@ pub const TREE_DEADLINE: Duration = Duration::from_secs(2);
 /// The maximum number of token issuers.
 pub const ISSUERS_MAX: usize = 16;
 /// The number of verified signed tokens that are cached.
-pub const SIGNED_TOKENS_KNOWN: usize = 1_024;
+pub const SIGNED_TOKENS_CACHED: usize = 1_024;
 /// The interval at which the issuers' keys are reloaded.
-pub const ISSUER_READ_EVERY: Duration = Duration::from_secs(600);
+pub const ISSUER_RELOAD_EVERY: Duration = Duration::from_secs(600);
 /// The minimum interval between reloads that tokens with unknown keys trigger.
-pub const ISSUER_READ_AGAIN: Duration = Duration::from_secs(10);
+pub const ISSUER_RELOAD_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// The timeout for a request to an issuer.
 pub const ISSUER_DEADLINE: Duration = Duration::from_secs(10);
 /// The maximum size of an issuer's response.
-pub const ISSUER_ANSWER_BYTES_MAX: usize = MIB;
+pub const ISSUER_RESPONSE_BYTES_MAX: usize = MIB;
 /// The maximum number of concurrent sign-in requests from a node to issuers. Starting a sign-in needs no authentication.
 pub const SIGN_INS_MAX: usize = 8;
 /// The maximum body size of a sign-in request. Some issuers' codes and refresh tokens are several KiB.
@@ -102,7 +102,7 @@ pub const STATE_CONFIRM_DEADLINE: Duration = Duration::from_secs(2);
 /// How long a request waits for its node to catch up before it gets 503: long enough for a failed confirmation and the next one.
 pub const CATCH_UP_WAIT: Duration = Duration::from_secs(3);
 /// How often an open request or WebSocket is checked for a token that has expired or was revoked.
-pub const PASS_CHECK_EVERY: Duration = Duration::from_millis(500);
+pub const CREDENTIALS_CHECK_EVERY: Duration = Duration::from_millis(500);
 /// The maximum size of a message from a WebSocket client, which is expected only to read.
 pub const SOCKET_MESSAGE_BYTES_MAX: usize = 4 * KIB;
 /// The minimum size of a response that is compressed. A smaller one already fits in one packet.

@@ -15,8 +15,8 @@ pub const HISTORY_EVENTS_MAX: usize = 256;
 /// The maximum number of characters of an event's reason. The server log has the full text.
 pub const HISTORY_REASON_MAX: usize = 1_024;
 /// The window over which a transfer's rate is measured.
-pub const COPY_RATE_OVER: Duration = Duration::from_secs(2);
+pub const TRANSFER_RATE_WINDOW: Duration = Duration::from_secs(2);
 /// The timeout for a node to report its transfer progress. Without a response, its moves are shown without byte counts.
-pub const COPIES_DEADLINE: Duration = Duration::from_millis(500);
+pub const TRANSFER_PROGRESS_DEADLINE: Duration = Duration::from_millis(500);
 /// The minimum size of an update that is compressed, for watchers that request compression.
 pub const LIVE_COMPRESSED_FROM_BYTES: usize = 4 * super::KIB;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::{KIB, MIB, REQUEST_INFLATED_BYTES_MAX};
+use super::{KIB, MIB, REQUEST_DECOMPRESSED_BYTES_MAX};
 
 /// The maximum size of a request's records after shared data is copied into each. Larger ones get 413. For example, a resource is sent once
 /// but stored with each record.
-pub const REQUEST_SPREAD_BYTES_MAX: usize = 2 * REQUEST_INFLATED_BYTES_MAX;
+pub const REQUEST_EXPANDED_BYTES_MAX: usize = 2 * REQUEST_DECOMPRESSED_BYTES_MAX;
 /// The maximum number of members per document, and of items per OTLP JSON list other than records.
 pub const DOCUMENT_MEMBERS_MAX: usize = 8 * KIB;
 /// The number of extra members that a decoder keeps. It may consume this many for the line, timestamp and labels, and the record must still
@@ -43,7 +43,7 @@ pub const UPLOAD_LINGER: Duration = Duration::from_secs(1);
 /// The delay before retrying a batch that could not be stored.
 pub const RELAY_RETRY: Duration = Duration::from_millis(250);
 /// How long a batch is retried if its sender would resend it. Other batches are retried until they are stored.
-pub const RELAY_PATIENCE: Duration = Duration::from_secs(60);
+pub const RELAY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval at which a listener logs what it refused. The metrics count every refusal.
 pub const REFUSED_LOG_EVERY: Duration = Duration::from_secs(10);
 /// How long to wait for a client to start TLS, in a protocol whose plaintext clients wait for the server to send first.

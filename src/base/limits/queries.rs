@@ -14,14 +14,14 @@ pub const QUERY_DEADLINE: Duration = Duration::from_secs(60);
 pub const QUERY_BYTES_MAX: usize = 64 * MIB;
 /// How long a query waits for others to release memory before it gets 503. Queries that make progress and whose clients keep reading finish
 /// sooner.
-pub const QUERY_ROOM_WAIT: Duration = Duration::from_secs(10);
+pub const QUERY_MEMORY_WAIT: Duration = Duration::from_secs(10);
 /// The approximate chunk size of a streamed response. A response that fits in one chunk is sent with its length.
-pub const ANSWER_PIECE_BYTES: usize = 128 * KIB;
+pub const RESPONSE_CHUNK_BYTES: usize = 128 * KIB;
 /// How long a client may read nothing of a response before it is disconnected. Socket buffers hold a few megabytes at most, so a client
 /// that reads 100 KB/s is fast enough.
-pub const ANSWER_SLOW_AFTER: Duration = Duration::from_secs(30);
-/// Like `ANSWER_SLOW_AFTER`, but while other queries are waiting for memory.
-pub const ANSWER_SLOW_AFTER_SHORT: Duration = Duration::from_secs(5);
+pub const RESPONSE_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Like `RESPONSE_STALL_TIMEOUT`, but while other queries are waiting for memory.
+pub const RESPONSE_STALL_TIMEOUT_LOW_MEMORY: Duration = Duration::from_secs(5);
 /// The maximum number of series per result.
 pub const SERIES_MAX: usize = 500;
 /// The maximum number of steps in a range query.
@@ -29,7 +29,7 @@ pub const STEPS_MAX: usize = 11_000;
 /// The maximum number of points per series: one per step including both ends, plus one if the range is aligned to multiples of the step.
 pub const POINTS_MAX: usize = STEPS_MAX + 2;
 /// The default and maximum number of records per result.
-pub const RECORDS_PER_ANSWER: (usize, usize) = (100, 5_000);
+pub const RECORDS_PER_RESULT: (usize, usize) = (100, 5_000);
 /// The maximum number of tails per tenant on one node.
 pub const TAILS_PER_TENANT_MAX: usize = 10;
 /// The maximum number of tails on one node.
@@ -52,7 +52,7 @@ pub const QUERIERS: usize = 2;
 pub const QUERY_FANOUT_MAX: usize = 8;
 /// A scan's time slice, after which it yields its worker thread to other queries. It covers a few of the slowest blocks, or all blocks of
 /// most searches, which then need one slice per shard.
-pub const SCAN_TURN: Duration = Duration::from_millis(4);
+pub const SCAN_TIME_SLICE: Duration = Duration::from_millis(4);
 /// The minimum time that a scan spends in one block before it may yield, because resuming reads the block again.
 pub const SCAN_PAUSE_AFTER: Duration = Duration::from_millis(4);
 /// The maximum number of concurrent shard scans for other nodes. Further ones are refused and retried.
@@ -66,7 +66,7 @@ pub const QUERY_TEXT_BYTES_MAX: usize = 16 * KIB;
 /// The maximum number of operators, calls and parentheses in a query, which bounds the depth of its syntax tree.
 pub const QUERY_DEPTH_MAX: usize = 128;
 /// The number of streams whose results a scan caches. It exceeds a tenant's stream limit per shard.
-pub const SCAN_STREAMS_KNOWN: usize = 2 * STREAMS_PER_TENANT_MAX;
+pub const SCAN_STREAMS_CACHED: usize = 2 * STREAMS_PER_TENANT_MAX;
 /// The maximum number of regular expressions per query. Each may compile to `REGEX_BYTES_MAX`.
 pub const QUERY_REGEXES_MAX: usize = 16;
 /// The maximum number of unwrapped values that a query keeps individually, for quantiles and counters. At 32 bytes each, including ranks,
@@ -101,7 +101,7 @@ pub const VOLUME_SERIES: (usize, usize) = (100, 5_000);
 /// The default and maximum number of records that a shard examines to detect fields.
 pub const FIELD_LINES: (usize, usize) = (100, 5_000);
 /// The default and maximum number of fields, or of values of one field, in a result.
-pub const FIELDS_PER_ANSWER: (usize, usize) = (1_000, 5_000);
+pub const FIELDS_PER_RESULT: (usize, usize) = (1_000, 5_000);
 /// The maximum number of fields kept during field detection.
 pub const FIELDS_HELD_MAX: usize = 5_000;
 /// The maximum number of distinct values counted over all fields. Their hashes are sent as one message.
@@ -109,7 +109,7 @@ pub const FIELD_VALUES_HELD_MAX: usize = 262_144;
 /// The maximum number of patterns kept while counting lines. Beyond that, similar patterns are merged and the rarest are dropped.
 pub const PATTERNS_HELD_MAX: usize = 1_024;
 /// The maximum number of patterns in a result, more than a person would read.
-pub const PATTERNS_PER_ANSWER: usize = 300;
+pub const PATTERNS_PER_RESULT: usize = 300;
 /// The maximum number of words in a pattern. The rest of the line becomes one variable.
 pub const PATTERN_WORDS_MAX: usize = 256;
 /// The maximum prefix of a line that is split into words. The rest becomes one variable.

@@ -57,7 +57,7 @@ const ABBREVIATIONS: [(&[u8], &[i64]); 44] = [
 ];
 
 /// Returns the offsets that an abbreviation can mean.
-pub(super) fn meanings(abbreviation: &[u8]) -> Option<&'static [i64]> {
+pub(super) fn candidate_offsets(abbreviation: &[u8]) -> Option<&'static [i64]> {
     ABBREVIATIONS.iter().find(|(known, _)| *known == abbreviation).map(|(_, offsets)| *offsets)
 }
 
@@ -101,12 +101,12 @@ impl Zone {
         self.offsets(wall)[0]
     }
 
-    /// Picks the offset in `meanings` that this zone has at the given local time, or else the most common one.
-    pub(super) fn choose(&self, meanings: &[i64], wall: i64) -> i64 {
-        if let [only] = meanings {
+    /// Picks the offset in `candidate_offsets` that this zone has at the given local time, or else the most common one.
+    pub(super) fn choose(&self, candidate_offsets: &[i64], wall: i64) -> i64 {
+        if let [only] = candidate_offsets {
             return *only;
         }
         let own = self.offsets(wall);
-        meanings.iter().copied().find(|offset| own.contains(offset)).unwrap_or(meanings[0])
+        candidate_offsets.iter().copied().find(|offset| own.contains(offset)).unwrap_or(candidate_offsets[0])
     }
 }

@@ -13,62 +13,62 @@
 //!
 //! Values are ordered by template, then variable position, then row, and encoded as described in [`super::values`].
 //!
-//! A template is stored only if at least `TEMPLATE_ROWS_LEAST` lines in the block share it and it has at most `TEMPLATE_VARIABLES_MAX`
-//! variables. [`cut`] defines which parts of a line are variables.
+//! A template is stored only if at least `TEMPLATE_ROWS_MIN` lines in the block share it and it has at most `TEMPLATE_VARIABLES_MAX`
+//! variables. [`tokenize`] defines which parts of a line are variables.
 
-mod alike;
-pub(super) mod cut;
+mod groups;
+pub(super) mod tokenize;
 mod find;
 mod read;
-mod sought;
-mod unpacked;
-mod varying;
-mod wanted;
+mod needles;
+mod decoded;
+mod classify;
+mod patterns;
 mod write;
 
 use super::frame::Column;
-use super::values::{self, TextsIn};
+use super::values::{self, StringStorage};
 
-pub use alike::{Alike, Gatherer};
-pub use find::Judge;
+pub use groups::{TemplateGroup, GroupVisitor};
+pub use find::LinePredicate;
 pub(super) use find::mark_pieces;
-pub(super) use read::{Lines, Text};
-pub(super) use sought::Digits;
-pub use sought::Sought;
-pub(super) use unpacked::{CutLines, Line};
-pub use varying::{Classifier, Kind, Varying};
+pub(super) use read::{LineDecoder, TemplatedText};
+pub(super) use needles::NumericNeedles;
+pub use needles::Needles;
+pub(super) use decoded::{TokenizedLines, LineInput};
+pub use classify::{LineClassifier, CharClass, VariableSpan};
 pub(super) use write::TextEncoder;
 
 /// The set of columns that stores one level of templated text.
 #[derive(Debug)]
-pub(super) struct Columns {
+pub(super) struct TextColumns {
     templates: Column,
     template_of: Column,
     raw_lengths: Column,
     raw: Column,
-    values: values::Columns,
+    values: values::ValueColumns,
 }
 
 /// The columns for the log lines.
-pub(super) static LINES: Columns = Columns {
+pub(super) static LINES: TextColumns = TextColumns {
     templates: Column::Templates,
     template_of: Column::TemplateOf,
     raw_lengths: Column::RawLengths,
     raw: Column::Raw,
-    values: values::Columns {
-        of: [Column::Shapes, Column::Numbers, Column::Noise, Column::Indexes, Column::Hex],
-        texts: TextsIn::Lines(&TEXTS),
+    values: values::ValueColumns {
+        of: [Column::Encodings, Column::Numbers, Column::Incompressible, Column::Indexes, Column::Hex],
+        texts: StringStorage::Lines(&TEXTS),
     },
 };
 
 /// The columns for string variables, which are templated a second time.
-static TEXTS: Columns = Columns {
+static TEXTS: TextColumns = TextColumns {
     templates: Column::TextTemplates,
     template_of: Column::TextTemplateOf,
     raw_lengths: Column::TextRawLengths,
     raw: Column::TextRaw,
-    values: values::Columns {
-        of: [Column::TextShapes, Column::TextNumbers, Column::TextNoise, Column::TextIndexes, Column::TextHex],
-        texts: TextsIn::Whole(Column::WordLengths, Column::Words),
+    values: values::ValueColumns {
+        of: [Column::TextEncodings, Column::TextNumbers, Column::TextIncompressible, Column::TextIndexes, Column::TextHex],
+        texts: StringStorage::Whole(Column::WordLengths, Column::Words),
     },
 };

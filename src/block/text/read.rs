@@ -4,18 +4,18 @@ use std::cell::OnceCell;
 
 use bytes::Bytes;
 use millpond_base::limits::{
-    BLOCK_INFLATED_BYTES_MAX, BLOCK_RAW_BYTES, BLOCK_VALUES_MAX, TEMPLATE_VARIABLES_MAX, TEMPLATES_MAX,
+    BLOCK_DECOMPRESSED_BYTES_MAX, BLOCK_RAW_BYTES, BLOCK_VALUES_MAX, TEMPLATE_VARIABLES_MAX, TEMPLATES_MAX,
 };
 
-use super::super::column::{Reader, read_lengths};
-use super::super::frame::Container;
-use super::super::kinds::Kinds;
-use super::super::picked::Picked;
-use super::super::values::{FEW_VALUES, SLACK, Shapes, Stored, Values};
-use super::super::{BlockError, once};
-use super::Columns;
-use super::cut::{self, QUOTED, WORD};
-use super::unpacked::Unpacked;
+use super::super::column::{ColumnReader, read_lengths};
+use super::super::frame::BlockContainer;
+use super::super::grouping::RowGrouping;
+use super::super::selection::RowSelection;
+use super::super::values::{FEW_VALUES, SLACK, EncodingIndex, ValuesReader, VariableValues};
+use super::super::{BlockError, get_or_try_init};
+use super::TextColumns;
+use super::tokenize::{self, QUOTED, WORD};
+use super::decoded::DecodedTemplate;
 
 /// One template, as a byte range of the templates column.
 #[derive(Clone, Copy, Debug)]
@@ -31,28 +31,28 @@ pub(super) struct Template {
 
 /// Reads the templated lines of a block. Templates are loaded eagerly and variables on demand.
 #[derive(Debug)]
-pub(in super::super) struct Text {
-    block: Container,
-    columns: &'static Columns,
+pub(in super::super) struct TemplatedText {
+    block: BlockContainer,
+    columns: &'static TextColumns,
     rows: u32,
     /// The templates column.
     pub(super) texts: Bytes,
     pub(super) templates: Vec<Template>,
-    pub(super) values: Stored,
+    pub(super) values: ValuesReader,
     /// The number of lines without a template.
     pub(super) raw_rows: usize,
     raw: OnceCell<(Vec<u32>, Bytes)>,
-    shapes: OnceCell<Shapes>,
-    kinds: OnceCell<Kinds>,
+    encodings: OnceCell<EncodingIndex>,
+    grouping: OnceCell<RowGrouping>,
 }
 
 fn malformed(part: &'static str) -> BlockError {
     BlockError::Malformed { part }
 }
 
-impl Text {
+impl TemplatedText {
     /// Reads the templates from the given set of columns.
-    pub(in super::super) fn open(block: &Container, columns: &'static Columns) -> Result<Self, BlockError> {
+    pub(in super::super) fn open(block: &BlockContainer, columns: &'static TextColumns) -> Result<Self, BlockError> {
         let texts = block.column(columns.templates)?;
         let (rows, templates) = read_templates(&texts).ok_or(malformed("templates"))?;
         let with: usize = templates.iter().map(|template| template.rows as usize).sum();
@@ -68,17 +68,17 @@ impl Text {
             rows,
             texts,
             templates,
-            values: Stored::new(block, &columns.values),
+            values: ValuesReader::new(block, &columns.values),
             raw_rows,
             raw: OnceCell::new(),
-            shapes: OnceCell::new(),
-            kinds: OnceCell::new(),
+            encodings: OnceCell::new(),
+            grouping: OnceCell::new(),
         })
     }
 
     /// Opens the block's log lines and checks their count against the header.
-    pub(in super::super) fn of_lines(block: &Container) -> Result<Self, BlockError> {
-        Some(Self::open(block, &super::LINES)?).filter(|text| text.rows == block.head.rows).ok_or(malformed("lines"))
+    pub(in super::super) fn of_lines(block: &BlockContainer) -> Result<Self, BlockError> {
+        Some(Self::open(block, &super::LINES)?).filter(|text| text.rows == block.header.rows).ok_or(malformed("lines"))
     }
 
     pub(in super::super) fn rows(&self) -> u32 {
@@ -91,14 +91,14 @@ impl Text {
     }
 
     /// Returns the encodings of all variables, in template order.
-    pub(super) fn shapes(&self) -> Result<&Shapes, BlockError> {
+    pub(super) fn encodings(&self) -> Result<&EncodingIndex, BlockError> {
         let counts = self.templates.iter().map(|template| (template.variables, template.rows));
-        once(&self.shapes, || Shapes::read(&self.values, counts))
+        get_or_try_init(&self.encodings, || EncodingIndex::read(&self.values, counts))
     }
 
     /// Opens the values of a variable, given its block-wide number.
-    pub(super) fn open_values(&self, variable: u32) -> Result<Values<'_>, BlockError> {
-        let (shape, count) = self.shapes()?.get(variable)?;
+    pub(super) fn open_values(&self, variable: u32) -> Result<VariableValues<'_>, BlockError> {
+        let (shape, count) = self.encodings()?.get(variable)?;
         shape.open(&self.values, count)
     }
 
@@ -108,18 +108,18 @@ impl Text {
     }
 
     /// Returns each row's template number, starting at 1. Rows without a template have 0.
-    pub(super) fn kinds(&self) -> Result<&Kinds, BlockError> {
-        once(&self.kinds, || {
+    pub(super) fn grouping(&self) -> Result<&RowGrouping, BlockError> {
+        get_or_try_init(&self.grouping, || {
             let raw = u32::try_from(self.raw_rows).expect("bounded by BLOCK_ROWS_MAX");
             let counts: Vec<u32> =
                 std::iter::once(raw).chain(self.templates.iter().map(|template| template.rows)).collect();
-            Kinds::read(self.block.column(self.columns.template_of)?, self.rows as usize, &counts)
+            RowGrouping::read(self.block.column(self.columns.template_of)?, self.rows as usize, &counts)
         })
     }
 
     /// Returns the end offsets and concatenated bytes of the lines without a template.
     pub(super) fn raw(&self) -> Result<&(Vec<u32>, Bytes), BlockError> {
-        once(&self.raw, || {
+        get_or_try_init(&self.raw, || {
             let lengths = self.block.column(self.columns.raw_lengths)?;
             let ends = read_lengths(&lengths, self.raw_rows).ok_or(malformed("raw lengths"))?;
             let raw = self.block.column(self.columns.raw)?;
@@ -141,29 +141,29 @@ impl Text {
     }
 
     /// Returns a decoder that reconstructs individual lines.
-    pub(in super::super) fn lines(&self) -> Result<Lines<'_>, BlockError> {
+    pub(in super::super) fn lines(&self) -> Result<LineDecoder<'_>, BlockError> {
         let open = self.templates.iter().map(|_| None).collect();
-        Ok(Lines { text: self, kinds: self.kinds()?, open, pool: Vec::new() })
+        Ok(LineDecoder { text: self, kinds: self.grouping()?, open, pool: Vec::new() })
     }
 
     /// Like `lines`, but preloads all strings, for callers that will read every line.
-    pub(in super::super) fn all_lines(&self) -> Result<Lines<'_>, BlockError> {
+    pub(in super::super) fn all_lines(&self) -> Result<LineDecoder<'_>, BlockError> {
         self.values.read_texts()?;
         self.lines()
     }
 
     /// Reconstructs the selected lines. Returns their end offsets and the concatenated text.
-    pub(in super::super) fn read(&self, rows: &Picked) -> Result<(Vec<u32>, String), BlockError> {
+    pub(in super::super) fn read(&self, rows: &RowSelection) -> Result<(Vec<u32>, String), BlockError> {
         let malformed = || malformed("lines");
         let are_many = rows.len() * FEW_VALUES >= self.rows as usize;
         let mut lines = if rows.len() == self.rows as usize { self.all_lines()? } else { self.lines()? };
         let (mut out, mut ends) = (Vec::new(), Vec::with_capacity(rows.len()));
-        if rows.len() == self.block.head.rows as usize {
-            out.reserve(self.block.head.raw_bytes.min(2 * BLOCK_RAW_BYTES as u64) as usize + SLACK);
+        if rows.len() == self.block.header.rows as usize {
+            out.reserve(self.block.header.raw_bytes.min(2 * BLOCK_RAW_BYTES as u64) as usize + SLACK);
         }
         for row in rows.iter() {
             lines.write(row, are_many, &mut out)?;
-            let end = u32::try_from(out.len()).ok().filter(|end| *end as usize <= BLOCK_INFLATED_BYTES_MAX);
+            let end = u32::try_from(out.len()).ok().filter(|end| *end as usize <= BLOCK_DECOMPRESSED_BYTES_MAX);
             ends.push(end.ok_or_else(malformed)?);
         }
         let text = String::from_utf8(out).map_err(|_| malformed())?;
@@ -173,53 +173,53 @@ impl Text {
 
 /// Reconstructs lines. A template's values are opened when its first line is requested.
 #[derive(Debug)]
-pub(in super::super) struct Lines<'a> {
-    text: &'a Text,
-    kinds: &'a Kinds,
-    open: Vec<Option<Box<Open<'a>>>>,
+pub(in super::super) struct LineDecoder<'a> {
+    text: &'a TemplatedText,
+    kinds: &'a RowGrouping,
+    open: Vec<Option<Box<TemplateDecoder<'a>>>>,
     /// Storage for the long values of fully decoded templates.
     pool: Vec<u8>,
 }
 
 /// The decoding state of a template.
 #[derive(Debug)]
-enum Open<'a> {
+enum TemplateDecoder<'a> {
     /// Values are decoded per line. Holds the constant prefix, then each variable with the constant text after it. After `left` more lines,
     /// the template is fully decoded.
-    Few {
+    PerLine {
         before: &'a [u8],
-        variables: Vec<(Values<'a>, &'a [u8])>,
+        variables: Vec<(VariableValues<'a>, &'a [u8])>,
         left: usize,
     },
-    Many(Unpacked),
+    Decoded(DecodedTemplate),
 }
 
-impl Lines<'_> {
+impl LineDecoder<'_> {
     /// Appends a row's line. Set `are_many` if many lines of the same template will be requested.
     #[inline]
     pub(in super::super) fn write(&mut self, row: usize, are_many: bool, out: &mut Vec<u8>) -> Result<(), BlockError> {
         let (text, at) = (self.text, self.kinds.rank(row));
-        let Some(number) = self.kinds.of(row).checked_sub(1) else {
+        let Some(number) = self.kinds.group(row).checked_sub(1) else {
             out.extend_from_slice(text.raw_line(at)?);
             return Ok(());
         };
         let template = &text.templates[number];
-        let mut unpack = || Unpacked::new(text, template, &mut self.pool).map(Open::Many);
+        let mut unpack = || DecodedTemplate::new(text, template, &mut self.pool).map(TemplateDecoder::Decoded);
         let open = match &mut self.open[number] {
-            Some(open) if !matches!(**open, Open::Few { left: 0, .. }) => open,
+            Some(open) if !matches!(**open, TemplateDecoder::PerLine { left: 0, .. }) => open,
             open @ None if !are_many => open.insert(Box::new(open_template(text, template)?)),
             open => open.insert(Box::new(unpack()?)),
         };
         match &mut **open {
-            Open::Many(unpacked) => unpacked.write(at, &self.pool, out),
-            Open::Few { before, variables, left } => {
+            TemplateDecoder::Decoded(unpacked) => unpacked.write(at, &self.pool, out),
+            TemplateDecoder::PerLine { before, variables, left } => {
                 *left -= 1;
                 let start = out.len();
                 out.extend_from_slice(before);
                 for (values, behind) in variables {
                     values.write(at, out)?;
                     // Limit the decoded size, which can be far larger than the encoded size.
-                    if out.len() - start > BLOCK_INFLATED_BYTES_MAX {
+                    if out.len() - start > BLOCK_DECOMPRESSED_BYTES_MAX {
                         return Err(malformed("lines"));
                     }
                     out.extend_from_slice(behind);
@@ -230,19 +230,19 @@ impl Lines<'_> {
     }
 }
 
-fn open_template<'a>(text: &'a Text, template: &Template) -> Result<Open<'a>, BlockError> {
+fn open_template<'a>(text: &'a TemplatedText, template: &Template) -> Result<TemplateDecoder<'a>, BlockError> {
     let mut parts = text.template(template).split(|byte| matches!(*byte, WORD | QUOTED));
     let before = parts.next().expect("split yields at least one part");
     let mut variables = Vec::with_capacity(template.variables as usize);
     for (variable, behind) in (template.first..).zip(parts) {
         variables.push((text.open_values(variable)?, behind));
     }
-    Ok(Open::Few { before, variables, left: (template.rows as usize / FEW_VALUES).max(FEW_VALUES) })
+    Ok(TemplateDecoder::PerLine { before, variables, left: (template.rows as usize / FEW_VALUES).max(FEW_VALUES) })
 }
 
 /// Decodes the templates column into the total line count and the templates.
 fn read_templates(bytes: &[u8]) -> Option<(u32, Vec<Template>)> {
-    let mut reader = Reader(bytes);
+    let mut reader = ColumnReader(bytes);
     let lines = if bytes.is_empty() { 0 } else { u32::try_from(reader.varint()?).ok()? };
     if lines as usize > BLOCK_VALUES_MAX {
         return None;
@@ -252,7 +252,7 @@ fn read_templates(bytes: &[u8]) -> Option<(u32, Vec<Template>)> {
         let rows = u32::try_from(reader.varint()?).ok()?;
         let len = usize::try_from(reader.varint()?).ok()?;
         let from = u32::try_from(bytes.len() - reader.0.len()).ok()?;
-        let variables = cut::variables(reader.take(len)?);
+        let variables = tokenize::variables(reader.take(len)?);
         if variables > TEMPLATE_VARIABLES_MAX || templates.len() == TEMPLATES_MAX {
             return None;
         }

@@ -1,23 +1,23 @@
 //! Splits lines into templates and values, and encodes their columns.
 
-use millpond_base::limits::{TEMPLATE_ROWS_LEAST, TEMPLATES_MAX};
+use millpond_base::limits::{TEMPLATE_ROWS_MIN, TEMPLATES_MAX};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::column::put;
 use super::super::frame::Column;
-use super::super::ids::Ids;
-use super::super::kinds;
-use super::super::numbering::Numbering;
-use super::super::values::{Interner, Stores, Value};
-use super::cut::{Cutter, QUOTED};
-use super::{Columns, Line};
+use super::super::ids::IdMinimizers;
+use super::super::grouping;
+use super::super::intern_table::InternTable;
+use super::super::values::{Interner, ValuesEncoder, PackedValue};
+use super::tokenize::{LineTokenizer, QUOTED};
+use super::{TextColumns, LineInput};
 
 /// The pseudo-template for a line that cannot be tokenized: the whole line is one value. Never stored.
-const UNCUT: &[u8] = &[QUOTED];
+const WHOLE_LINE_TEMPLATE: &[u8] = &[QUOTED];
 
 /// A distinct template and its row count.
 #[derive(Clone, Copy, Debug)]
-struct Seen {
+struct TemplateEntry {
     /// Its byte range in the template buffer.
     from: usize,
     to: usize,
@@ -25,7 +25,7 @@ struct Seen {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Row {
+struct TokenizedRow {
     /// An index into `Templates::seen`.
     template: u32,
     /// The index of the row's first value.
@@ -36,8 +36,8 @@ struct Row {
 #[derive(Debug, Default)]
 struct Templates {
     bytes: Vec<u8>,
-    seen: Vec<Seen>,
-    known: Numbering,
+    seen: Vec<TemplateEntry>,
+    known: InternTable,
 }
 
 impl Templates {
@@ -45,9 +45,9 @@ impl Templates {
     fn add(&mut self, template: &[u8]) -> u32 {
         let Self { bytes, seen, known } = self;
         let is = |number: u32| bytes[seen[number as usize].from..seen[number as usize].to] == *template;
-        let (number, is_new) = known.number(xxh3_64(template), is);
+        let (number, is_new) = known.intern(xxh3_64(template), is);
         if is_new {
-            seen.push(Seen { from: bytes.len(), to: bytes.len() + template.len(), rows: 0 });
+            seen.push(TemplateEntry { from: bytes.len(), to: bytes.len() + template.len(), rows: 0 });
             bytes.extend_from_slice(template);
         }
         seen[number as usize].rows += 1;
@@ -60,12 +60,12 @@ impl Templates {
 
     /// Returns the numbers of the templates that will be stored.
     fn chosen(&self) -> Vec<usize> {
-        let is_stored = |at: &usize| self.seen[*at].rows >= TEMPLATE_ROWS_LEAST && self.get(*at) != UNCUT;
+        let is_stored = |at: &usize| self.seen[*at].rows >= TEMPLATE_ROWS_MIN && self.get(*at) != WHOLE_LINE_TEMPLATE;
         (0..self.seen.len()).filter(is_stored).take(TEMPLATES_MAX).collect()
     }
 
     fn clear(&mut self) {
-        self.known.begin(self.seen.len());
+        self.known.reset(self.seen.len());
         self.bytes.clear();
         self.seen.clear();
     }
@@ -74,62 +74,62 @@ impl Templates {
 /// Encodes lines as templates and values. Its buffers are reused across blocks.
 #[derive(Debug)]
 pub(in super::super) struct TextEncoder {
-    cutter: Cutter,
-    rows: Vec<Row>,
+    tokenizer: LineTokenizer,
+    rows: Vec<TokenizedRow>,
     /// The values in row-major order.
-    values: Vec<Value>,
+    values: Vec<PackedValue>,
     interner: Interner,
     templates: Templates,
-    ids: Ids,
-    written: Written,
+    ids: IdMinimizers,
+    written: EncodedTextColumns,
 }
 
 /// The output buffers for the encoded columns.
 #[derive(Debug)]
-struct Written {
-    columns: &'static Columns,
+struct EncodedTextColumns {
+    columns: &'static TextColumns,
     templates: Vec<u8>,
-    kinds: Vec<u8>,
+    row_templates: Vec<u8>,
     raw: Vec<u8>,
     raw_lengths: Vec<u8>,
-    values: Stores,
+    values: ValuesEncoder,
 }
 
 impl TextEncoder {
-    pub(in super::super) fn new(columns: &'static Columns) -> Self {
-        let values = Stores::new(&columns.values);
-        let [templates, kinds, raw, raw_lengths] = [const { Vec::new() }; 4];
+    pub(in super::super) fn new(columns: &'static TextColumns) -> Self {
+        let values = ValuesEncoder::new(&columns.values);
+        let [templates, row_templates, raw, raw_lengths] = [const { Vec::new() }; 4];
         Self {
-            cutter: Cutter::default(),
+            tokenizer: LineTokenizer::default(),
             rows: Vec::new(),
             values: Vec::new(),
             interner: Interner::default(),
             templates: Templates::default(),
-            ids: Ids::default(),
-            written: Written { columns, templates, kinds, raw, raw_lengths, values },
+            ids: IdMinimizers::default(),
+            written: EncodedTextColumns { columns, templates, row_templates, raw, raw_lengths, values },
         }
     }
 
-    pub(in super::super) fn push(&mut self, line: Line<'_>) {
-        let Self { cutter, rows, values, interner, templates, .. } = self;
+    pub(in super::super) fn push(&mut self, line: LineInput<'_>) {
+        let Self { tokenizer, rows, values, interner, templates, .. } = self;
         let first = values.len();
         let template = match line {
-            Line::Cut { template, values: own, pool, .. } => {
+            LineInput::Tokenized { template, values: own, pool, .. } => {
                 values.extend(own.iter().map(|value| interner.adopt(*value, pool)));
                 template
             }
-            Line::Whole(line) => {
-                let cut = cutter.cut(line, |padded, span| {
+            LineInput::Whole(line) => {
+                let cut = tokenizer.tokenize(line, |padded, span| {
                     values.push(interner.value(&padded[span.start..], span.end - span.start))
                 });
                 cut.unwrap_or_else(|| {
                     values.truncate(first);
                     values.push(interner.value(line, line.len()));
-                    UNCUT
+                    WHOLE_LINE_TEMPLATE
                 })
             }
         };
-        rows.push(Row { template: templates.add(template), values: first as u32 });
+        rows.push(TokenizedRow { template: templates.add(template), values: first as u32 });
     }
 
     /// Encodes the lines and returns their columns.
@@ -138,7 +138,7 @@ impl TextEncoder {
         let (chosen, mut kind_of) = (templates.chosen(), vec![0; templates.seen.len()]);
         (1..).zip(&chosen).for_each(|(kind, number)| kind_of[*number] = kind);
         let kinds: Vec<u32> = rows.iter().map(|row| kind_of[row.template as usize]).collect();
-        kinds::put(&mut written.kinds, &kinds, chosen.len() + 1);
+        grouping::put(&mut written.row_templates, &kinds, chosen.len() + 1);
 
         // For each stored template, the index of each row's first value.
         let mut firsts: Vec<Vec<u32>> =
@@ -175,9 +175,9 @@ impl TextEncoder {
     }
 }
 
-impl Written {
+impl EncodedTextColumns {
     /// Writes a line verbatim, because its template is not stored.
-    fn put_raw(&mut self, template: &[u8], values: &[Value], pool: &[u8]) {
+    fn put_raw(&mut self, template: &[u8], values: &[PackedValue], pool: &[u8]) {
         let start = self.raw.len();
         for (variables, constant) in template.split(|byte| *byte <= QUOTED).enumerate() {
             if variables > 0 {
@@ -189,12 +189,12 @@ impl Written {
     }
 
     /// Writes a template and its values. `firsts` holds the index of each row's first value.
-    fn put_template(&mut self, template: &[u8], firsts: &[u32], values: &[Value], pool: &[u8]) {
+    fn put_template(&mut self, template: &[u8], firsts: &[u32], values: &[PackedValue], pool: &[u8]) {
         put(&mut self.templates, firsts.len() as u64);
         put(&mut self.templates, template.len() as u64);
         self.templates.extend_from_slice(template);
         let mut column = Vec::with_capacity(firsts.len());
-        for variable in 0..super::cut::variables(template) {
+        for variable in 0..super::tokenize::variables(template) {
             column.clear();
             column.extend(firsts.iter().map(|first| values[*first as usize + variable]));
             self.values.put(&column, pool);
@@ -202,11 +202,11 @@ impl Written {
     }
 
     fn columns(&mut self) -> Vec<(Column, &[u8])> {
-        let Self { columns, templates, kinds, raw, raw_lengths, values } = self;
+        let Self { columns, templates, row_templates, raw, raw_lengths, values } = self;
         let mut all = values.write();
         all.extend([
             (columns.templates, templates.as_slice()),
-            (columns.template_of, kinds),
+            (columns.template_of, row_templates),
             (columns.raw_lengths, raw_lengths),
             (columns.raw, raw),
         ]);
@@ -214,8 +214,8 @@ impl Written {
     }
 
     fn clear(&mut self) {
-        let Self { templates, kinds, raw, raw_lengths, values, .. } = self;
-        [templates, kinds, raw, raw_lengths].into_iter().for_each(Vec::clear);
+        let Self { templates, row_templates, raw, raw_lengths, values, .. } = self;
+        [templates, row_templates, raw, raw_lengths].into_iter().for_each(Vec::clear);
         values.clear();
     }
 }

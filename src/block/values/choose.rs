@@ -2,59 +2,59 @@
 
 use std::cmp::Reverse;
 
-use super::{COMMON_MAX, Value, WORDS_MAX};
+use super::{PARTIAL_DICTIONARY_LEN_MAX, PackedValue, DICTIONARY_LEN_MAX};
 
 /// The estimated compressed size of one byte of text, in bits.
 const BITS_PER_BYTE: u64 = 5;
 /// The estimated size of an additional encoding descriptor, in bits.
-const SHAPE_BITS: u64 = 16;
+const ENCODING_BITS: u64 = 16;
 /// Up to this many distinct values, a full dictionary is used whenever it saves anything, because value counts are only stored for
 /// dictionaries.
-const FEW_WORDS: u64 = 16;
+const SMALL_DICTIONARY_LEN: u64 = 16;
 /// The fixed-point scale for entropies: units per bit.
 const FRACTION: u64 = 256;
 /// Delta encoding is used if the range of the values is more than this many times the mean delta.
-const STEPS_FROM: u64 = 16;
+const DELTA_RATIO_MIN: u64 = 16;
 
 /// An encoding that stores each value directly, without a dictionary.
 #[derive(Debug)]
-pub(super) enum Plain {
+pub(super) enum DirectEncoding {
     /// The fixed digit count, or 0 if there is none, and the parsed numbers.
     Numbers(u8, Vec<u64>),
-    Steps(u8, Vec<u64>),
+    Deltas(u8, Vec<u64>),
     Hex(u8),
     Texts,
 }
 
 /// Whether to use a dictionary for a non-constant variable.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Repeated {
+pub(super) enum DictionaryChoice {
     No,
     /// A full dictionary: the IDs of all distinct values, in storage order.
-    Words(Vec<u32>),
+    Full(Vec<u32>),
     /// A partial dictionary: the IDs of the common values, in storage order.
-    Common(Vec<u32>),
+    Partial(Vec<u32>),
 }
 
 /// The distinct values of a column.
 #[derive(Debug, Default)]
-pub(super) struct Distinct {
+pub(super) struct DistinctValues {
     /// An open-addressing table of value IDs, at most a quarter full.
     slots: Vec<u32>,
     /// Each distinct value and its count, in order of first appearance.
-    pub(super) values: Vec<(Value, u32)>,
+    pub(super) values: Vec<(PackedValue, u32)>,
     /// Each input value's ID, an index into `values`.
     pub(super) of: Vec<u32>,
 }
 
-impl Distinct {
+impl DistinctValues {
     /// Counts the distinct values and assigns IDs in order of first appearance.
-    pub(super) fn count(&mut self, values: &[Value]) {
+    pub(super) fn count(&mut self, values: &[PackedValue]) {
         const FREE: u32 = u32::MAX;
         let size = (4 * values.len()).next_power_of_two();
         self.slots.clear();
         self.slots.resize(size, FREE);
-        self.values.resize(values.len(), (Value::default(), 0));
+        self.values.resize(values.len(), (PackedValue::default(), 0));
         self.of.resize(values.len(), 0);
         let (slots, distinct, mut next) = (&mut self.slots[..size], &mut self.values[..], 0);
         for (value, of) in values.iter().zip(&mut self.of) {
@@ -74,7 +74,7 @@ impl Distinct {
     }
 
     /// Chooses a dictionary, given that storing a value directly takes `each` bits.
-    pub(super) fn choose(&self, each: u64) -> Repeated {
+    pub(super) fn choose(&self, each: u64) -> DictionaryChoice {
         let (count, known) = (self.of.len() as u64, self.values.len() as u64);
         let times = |number: &u32| u64::from(self.values[*number as usize].1);
         // The total size of the codes for a value that occurs `times` times, in fixed-point bits.
@@ -84,12 +84,12 @@ impl Distinct {
         let entropy = repeated.iter().map(times).map(index).sum::<u64>() + single * index(1);
         // A code takes at least one bit. Two-byte codes cost extra, because their planes are compressed separately.
         let indexes = (entropy / FRACTION).max(count) + if known > 256 { count / 2 } else { 0 };
-        let words = if known <= WORDS_MAX as u64 { known * each + indexes } else { u64::MAX };
+        let dictionary = if known <= DICTIONARY_LEN_MAX as u64 { known * each + indexes } else { u64::MAX };
 
         // Variables in a frame share one entropy code, which works best if each gives its most frequent value the same code.
-        if repeated.len() > COMMON_MAX {
-            repeated.select_nth_unstable_by_key(COMMON_MAX, |number| (Reverse(times(number)), *number));
-            repeated.truncate(COMMON_MAX);
+        if repeated.len() > PARTIAL_DICTIONARY_LEN_MAX {
+            repeated.select_nth_unstable_by_key(PARTIAL_DICTIONARY_LEN_MAX, |number| (Reverse(times(number)), *number));
+            repeated.truncate(PARTIAL_DICTIONARY_LEN_MAX);
         }
         repeated.sort_unstable_by_key(|number| (Reverse(times(number)), *number));
         let (mut rest, mut entropy, mut best) = (count, 0, (u64::MAX, 0));
@@ -97,21 +97,21 @@ impl Distinct {
             rest -= times;
             entropy += index(times);
             let indexes = ((entropy + index(rest)) / FRACTION).max(count);
-            best = best.min(((common + rest) * each + indexes + SHAPE_BITS, common as usize));
+            best = best.min(((common + rest) * each + indexes + ENCODING_BITS, common as usize));
         }
 
         let plain = count * each;
-        if words <= plain && (known <= FEW_WORDS || words <= best.0) {
+        if dictionary <= plain && (known <= SMALL_DICTIONARY_LEN || dictionary <= best.0) {
             let mut order: Vec<u32> = (0..known as u32).collect();
             if known <= 256 {
                 order.sort_by_key(|number| Reverse(times(number)));
             }
-            Repeated::Words(order)
+            DictionaryChoice::Full(order)
         } else if best.0 < plain {
             repeated.truncate(best.1);
-            Repeated::Common(repeated)
+            DictionaryChoice::Partial(repeated)
         } else {
-            Repeated::No
+            DictionaryChoice::No
         }
     }
 }
@@ -129,26 +129,26 @@ fn bits(things: u64) -> u64 {
 }
 
 /// Chooses a direct encoding and estimates its size in bits per value.
-pub(super) fn plain(values: &[Value], pool: &[u8]) -> (Plain, u64) {
+pub(super) fn plain(values: &[PackedValue], pool: &[u8]) -> (DirectEncoding, u64) {
     if let Some((digits, numbers)) = numbers(values, pool) {
         let (least, most) = numbers.iter().fold((u64::MAX, 0), |(least, most), v| (least.min(*v), most.max(*v)));
         let steps = numbers.windows(2).map(|pair| u128::from(pair[0].abs_diff(pair[1]))).sum::<u128>();
         let mean = steps / (numbers.len() as u128 - 1).max(1);
-        return if mean < u128::from((most - least) / STEPS_FROM) {
-            (Plain::Steps(digits, numbers), 2 + bits(u64::try_from(mean).unwrap_or(u64::MAX)))
+        return if mean < u128::from((most - least) / DELTA_RATIO_MIN) {
+            (DirectEncoding::Deltas(digits, numbers), 2 + bits(u64::try_from(mean).unwrap_or(u64::MAX)))
         } else {
-            (Plain::Numbers(digits, numbers), bits((most - least).saturating_add(1)))
+            (DirectEncoding::Numbers(digits, numbers), bits((most - least).saturating_add(1)))
         };
     }
     if let Some(digits) = hex(values, pool) {
-        return (Plain::Hex(digits), 4 * u64::from(digits));
+        return (DirectEncoding::Hex(digits), 4 * u64::from(digits));
     }
     let bytes: u64 = values.iter().map(|value| value.len() as u64 + 1).sum();
-    (Plain::Texts, (BITS_PER_BYTE * bytes).div_ceil(values.len() as u64))
+    (DirectEncoding::Texts, (BITS_PER_BYTE * bytes).div_ceil(values.len() as u64))
 }
 
 /// Parses the values as integers, if that is lossless.
-fn numbers(values: &[Value], pool: &[u8]) -> Option<(u8, Vec<u64>)> {
+fn numbers(values: &[PackedValue], pool: &[u8]) -> Option<(u8, Vec<u64>)> {
     let (mut out, mut padded) = (Vec::with_capacity(values.len()), false);
     for value in values {
         let (number, has_zero) = value.number(pool)?;
@@ -160,10 +160,10 @@ fn numbers(values: &[Value], pool: &[u8]) -> Option<(u8, Vec<u64>)> {
 }
 
 /// Returns the common width if all values are lowercase hex strings of the same length.
-fn hex(values: &[Value], pool: &[u8]) -> Option<u8> {
+fn hex(values: &[PackedValue], pool: &[u8]) -> Option<u8> {
     let digits = u8::try_from(values[0].len()).ok().filter(|digits| *digits >= 4)?;
     // Digits and letters alternate randomly, so branching on them would be slow.
     let and_digit = |all: bool, byte: &u8| all & (byte.is_ascii_digit() | (b'a'..=b'f').contains(byte));
-    let fits = |value: &Value| value.len() == usize::from(digits) && value.text(pool).iter().fold(true, and_digit);
+    let fits = |value: &PackedValue| value.len() == usize::from(digits) && value.text(pool).iter().fold(true, and_digit);
     values.iter().all(fits).then_some(digits)
 }

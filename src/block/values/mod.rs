@@ -1,6 +1,6 @@
 //! Encodings for a column of values: one variable of a line template, or one metadata field.
 //!
-//! For each variable, the encodings column (`Shape`) holds a tag byte followed by parameters:
+//! For each variable, the encodings column (`ValueEncoding`) holds a tag byte followed by parameters:
 //!
 //! ```text
 //!   0 constant    varint length and bytes of the value
@@ -34,7 +34,7 @@
 mod choose;
 mod find;
 mod read;
-mod shapes;
+mod encodings;
 #[cfg(test)]
 mod tests;
 mod value;
@@ -44,73 +44,73 @@ use std::cell::{Cell, OnceCell, RefCell};
 
 use bytes::Bytes;
 
-use super::column::{Reader, read_lengths};
-use super::frame::{Column, Container, Frames};
-use super::picked::Picked;
-use super::planes::Layout;
-use super::text::{self, Kind, Lines, Text};
-use super::{BlockError, once};
+use super::column::{ColumnReader, read_lengths};
+use super::frame::{Column, BlockContainer, LazyColumn};
+use super::selection::RowSelection;
+use super::planes::PlaneLayout;
+use super::text::{self, CharClass, LineDecoder, TemplatedText};
+use super::{BlockError, get_or_try_init};
 
-pub(super) use find::{Fits, Hit, Hits, Verdict};
-pub(super) use read::Values;
-pub(super) use shapes::{Cursor, Shapes};
-pub(super) use value::{Interner, SLACK, Value, overwrite};
-pub(super) use write::Stores;
+pub(super) use find::{ValueHint, Hit, Hits, ValuePredicate};
+pub(super) use read::VariableValues;
+pub(super) use encodings::{EncodingCursor, EncodingIndex};
+pub(super) use value::{Interner, SLACK, PackedValue, overwrite};
+pub(super) use write::ValuesEncoder;
 
-const SAME: u8 = 0;
+const CONSTANT: u8 = 0;
 const NUMBERS: u8 = 1;
-const STEPS: u8 = 2;
+const DELTAS: u8 = 2;
 const HEX: u8 = 3;
-const WORDS: u8 = 5;
-const COMMON: u8 = 6;
+const DICTIONARY: u8 = 5;
+const PARTIAL_DICTIONARY: u8 = 6;
 /// The encoding tag for each character class of strings.
-const TEXT_KINDS: [(u8, Kind); 4] = [(4, Kind::Text), (7, Kind::Plain), (8, Kind::Escaped), (9, Kind::Quoted)];
+const STRING_TAGS: [(u8, CharClass); 4] = [(4, CharClass::Text), (7, CharClass::Plain), (8, CharClass::Escaped), (9, CharClass::Quoted)];
 /// The most digits in an integer value: 10^19 fits in 64 bits.
 const DIGITS_MAX: usize = 19;
 /// Values are decoded individually if fewer than one in this many is requested.
 pub(super) const FEW_VALUES: usize = 8;
 /// The maximum dictionary size.
-const WORDS_MAX: usize = 1 << 16;
+const DICTIONARY_LEN_MAX: usize = 1 << 16;
 /// The maximum size of a partial dictionary. One more code is needed to mark the other values, and codes are one byte.
-const COMMON_MAX: usize = 255;
+const PARTIAL_DICTIONARY_LEN_MAX: usize = 255;
 
 /// The set of columns that stores the values of a group of variables.
 #[derive(Debug)]
-pub(super) struct Columns {
+pub(super) struct ValueColumns {
     /// The encodings, numbers, incompressible, indexes and hex columns.
     pub(super) of: [Column; 5],
-    pub(super) texts: TextsIn,
+    pub(super) texts: StringStorage,
 }
 
 /// How string values are stored.
 #[derive(Debug)]
-pub(super) enum TextsIn {
+pub(super) enum StringStorage {
     /// Verbatim, in a column of lengths and a column of bytes.
     Whole(Column, Column),
     /// As templates and variables, in these columns.
-    Lines(&'static text::Columns),
+    Lines(&'static text::TextColumns),
 }
 
 /// Reads the value columns of a block, loading each on first use.
 #[derive(Debug)]
-pub(super) struct Stored {
-    block: Container,
-    columns: &'static Columns,
-    read: [OnceCell<Frames>; 5],
-    lines: OnceCell<Box<Text>>,
-    texts: OnceCell<Texts>,
+pub(super) struct ValuesReader {
+    block: BlockContainer,
+    columns: &'static ValueColumns,
+    read: [OnceCell<LazyColumn>; 5],
+    lines: OnceCell<Box<TemplatedText>>,
+    texts: OnceCell<DecodedStrings>,
     /// The number of strings requested individually, which decides when to decode them all.
-    asked: Cell<usize>,
+    strings_requested: Cell<usize>,
 }
 
 /// Concatenated strings and their end offsets.
 #[derive(Debug)]
-struct Texts {
+struct DecodedStrings {
     ends: Vec<u32>,
     bytes: Bytes,
 }
 
-impl Texts {
+impl DecodedStrings {
     #[inline]
     fn get(&self, number: usize) -> Option<&[u8]> {
         let end = *self.ends.get(number)?;
@@ -121,21 +121,21 @@ impl Texts {
 
 /// Reads string values individually.
 #[derive(Debug)]
-pub(super) struct SingleTexts<'a> {
-    stored: &'a Stored,
+pub(super) struct LazyStrings<'a> {
+    stored: &'a ValuesReader,
     /// The decoder for templated strings. Created on first use and kept, because that costs more than reading a string.
-    lines: RefCell<Option<Lines<'a>>>,
+    lines: RefCell<Option<LineDecoder<'a>>>,
 }
 
-impl SingleTexts<'_> {
+impl LazyStrings<'_> {
     /// Appends a string. Decodes it individually until so many were requested that decoding all is cheaper.
     fn write(&self, number: usize, out: &mut Vec<u8>) -> Result<(), BlockError> {
         let Self { stored, lines } = self;
-        if let (TextsIn::Lines(columns), None) = (&stored.columns.texts, stored.texts.get()) {
+        if let (StringStorage::Lines(columns), None) = (&stored.columns.texts, stored.texts.get()) {
             let (text, mut lines) = (stored.lines(columns)?, lines.borrow_mut());
-            let opening = if lines.is_none() { text.templates() / TEMPLATES_A_TEXT } else { 0 };
-            stored.asked.set(stored.asked.get() + 1 + opening);
-            if stored.asked.get() * FEW_VALUES < text.rows() as usize {
+            let opening = if lines.is_none() { text.templates() / TEMPLATE_SLOTS_PER_STRING } else { 0 };
+            stored.strings_requested.set(stored.strings_requested.get() + 1 + opening);
+            if stored.strings_requested.get() * FEW_VALUES < text.rows() as usize {
                 if number >= text.rows() as usize {
                     return Err(malformed());
                 }
@@ -152,20 +152,20 @@ impl SingleTexts<'_> {
 
 /// Each variable creates its own string decoder, with a slot per template. This many slots count as one requested string, which bounds
 /// memory if there are many variables and many templates.
-const TEMPLATES_A_TEXT: usize = 128;
+const TEMPLATE_SLOTS_PER_STRING: usize = 128;
 
 /// An index into `Columns::of`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Store {
-    Shapes,
+enum ValueColumn {
+    Encodings,
     Numbers,
-    Noise,
+    Incompressible,
     Indexes,
     Hex,
 }
 
-impl Stored {
-    pub(super) fn new(block: &Container, columns: &'static Columns) -> Self {
+impl ValuesReader {
+    pub(super) fn new(block: &BlockContainer, columns: &'static ValueColumns) -> Self {
         let read = [const { OnceCell::new() }; 5];
         Self {
             block: block.clone(),
@@ -173,38 +173,38 @@ impl Stored {
             read,
             lines: OnceCell::new(),
             texts: OnceCell::new(),
-            asked: Cell::new(0),
+            strings_requested: Cell::new(0),
         }
     }
 
-    fn frames(&self, store: Store) -> &Frames {
-        self.read[store as usize].get_or_init(|| self.block.frames(self.columns.of[store as usize]))
+    fn frames(&self, column: ValueColumn) -> &LazyColumn {
+        self.read[column as usize].get_or_init(|| self.block.frames(self.columns.of[column as usize]))
     }
 
     /// Reads `bytes` bytes at offset `from` of a column. A variable's data is within one frame unless it is very long.
-    fn part(&self, store: Store, from: u32, bytes: usize) -> Result<&[u8], BlockError> {
-        self.frames(store).read(from as usize, bytes)
+    fn part(&self, column: ValueColumn, from: u32, bytes: usize) -> Result<&[u8], BlockError> {
+        self.frames(column).read(from as usize, bytes)
     }
 
-    fn shapes(&self) -> Result<&[u8], BlockError> {
-        let frames = self.frames(Store::Shapes);
+    fn encodings(&self) -> Result<&[u8], BlockError> {
+        let frames = self.frames(ValueColumn::Encodings);
         frames.read(0, frames.len())
     }
 
-    fn lines(&self, columns: &'static text::Columns) -> Result<&Text, BlockError> {
-        once(&self.lines, || Text::open(&self.block, columns).map(Box::new)).map(|lines| &**lines)
+    fn lines(&self, columns: &'static text::TextColumns) -> Result<&TemplatedText, BlockError> {
+        get_or_try_init(&self.lines, || TemplatedText::open(&self.block, columns).map(Box::new)).map(|lines| &**lines)
     }
 
     /// Returns the string values, if they are templated.
-    pub(super) fn inner(&self) -> Result<Option<&Text>, BlockError> {
+    pub(super) fn templated_strings(&self) -> Result<Option<&TemplatedText>, BlockError> {
         match &self.columns.texts {
-            TextsIn::Lines(columns) => self.lines(columns).map(Some),
-            TextsIn::Whole(..) => Ok(None),
+            StringStorage::Lines(columns) => self.lines(columns).map(Some),
+            StringStorage::Whole(..) => Ok(None),
         }
     }
 
-    fn single_texts(&self) -> SingleTexts<'_> {
-        SingleTexts { stored: self, lines: RefCell::new(None) }
+    fn single_texts(&self) -> LazyStrings<'_> {
+        LazyStrings { stored: self, lines: RefCell::new(None) }
     }
 
     /// Preloads all strings, for callers that will read every one.
@@ -213,41 +213,41 @@ impl Stored {
     }
 
     /// Returns all strings, decoding them on first use.
-    fn texts(&self) -> Result<&Texts, BlockError> {
-        once(&self.texts, || match self.columns.texts {
-            TextsIn::Whole(lengths, texts) => {
+    fn texts(&self) -> Result<&DecodedStrings, BlockError> {
+        get_or_try_init(&self.texts, || match self.columns.texts {
+            StringStorage::Whole(lengths, texts) => {
                 let (lengths, texts) = (self.block.column(lengths)?, self.block.column(texts)?);
-                let ends = read_lengths(&lengths, Reader(&lengths).varints()).ok_or_else(malformed)?;
+                let ends = read_lengths(&lengths, ColumnReader(&lengths).varints()).ok_or_else(malformed)?;
                 if ends.last().map_or(0, |end| *end as usize) != texts.len() {
                     return Err(malformed());
                 }
-                Ok(Texts { ends, bytes: texts })
+                Ok(DecodedStrings { ends, bytes: texts })
             }
-            TextsIn::Lines(columns) => {
+            StringStorage::Lines(columns) => {
                 let lines = self.lines(columns)?;
-                let (ends, texts) = lines.read(&Picked::all(lines.rows()))?;
-                Ok(Texts { ends, bytes: texts.into() })
+                let (ends, texts) = lines.read(&RowSelection::all(lines.rows()))?;
+                Ok(DecodedStrings { ends, bytes: texts.into() })
             }
         })
     }
 }
 
 /// Returns the character class of a quoted string's contents.
-fn kind_of(text: &[u8]) -> Kind {
+fn char_class_of(text: &[u8]) -> CharClass {
     // No early exit, so that the loop is vectorized.
     if !text.iter().fold(false, |met, byte| met | (*byte < 0x20) | (*byte == b'"') | (*byte == b'\\')) {
-        return Kind::Plain;
+        return CharClass::Plain;
     }
-    let (mut kind, mut bytes) = (Kind::Plain, text.iter());
+    let (mut kind, mut bytes) = (CharClass::Plain, text.iter());
     while let Some(byte) = bytes.next() {
         kind = kind.max(match byte {
-            ..0x20 => return Kind::Text,
+            ..0x20 => return CharClass::Text,
             b'\\' if matches!(bytes.clone().next(), Some(b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't')) => {
                 bytes.next();
-                Kind::Quoted
+                CharClass::Quoted
             }
-            b'"' | b'\\' => Kind::Escaped,
-            _ => Kind::Plain,
+            b'"' | b'\\' => CharClass::Escaped,
+            _ => CharClass::Plain,
         });
     }
     kind
@@ -259,84 +259,84 @@ fn malformed() -> BlockError {
 
 /// The encoding of one variable and the location of its data, parsed from the encodings column.
 #[derive(Clone, Debug)]
-pub(super) enum Shape {
+pub(super) enum ValueEncoding {
     /// A constant, stored at this range of the encodings column.
-    Same {
+    Constant {
         from: u32,
         to: u32,
     },
-    /// Integers, delta-encoded if `steps` is set.
+    /// Integers, delta-encoded if `delta` is set.
     Numbers {
-        steps: bool,
+        delta: bool,
         digits: u8,
-        least: u64,
-        planes: Layout,
+        min: u64,
+        planes: PlaneLayout,
         numbers: u32,
-        noise: u32,
+        incompressible: u32,
     },
     Hex {
         digits: u8,
         hex: u32,
     },
     /// Strings: the number of the first one, and the character class of all.
-    Texts {
+    DecodedStrings {
         first: u32,
-        kind: Kind,
+        char_class: CharClass,
     },
-    Words {
+    Dictionary {
         count: u32,
         planes: u8,
         indexes: u32,
-        words: Box<Self>,
+        dictionary: Box<Self>,
     },
     /// A partial dictionary. `both` holds the count and encoding of the common values and of the rest.
-    Common {
+    PartialDictionary {
         indexes: u32,
         both: Box<[(u32, Self); 2]>,
     },
 }
 
-impl Shape {
+impl ValueEncoding {
     /// Returns true if all values are equal.
-    pub(super) fn is_same_alone(&self) -> bool {
-        matches!(self, Self::Same { .. })
+    pub(super) fn is_constant(&self) -> bool {
+        matches!(self, Self::Constant { .. })
     }
 
     /// Returns the dictionary size, if the values are dictionary-encoded.
-    pub(super) fn distinct(&self) -> Option<usize> {
+    pub(super) fn dictionary_len(&self) -> Option<usize> {
         match self {
-            Self::Words { count, .. } => Some(*count as usize),
-            Self::Same { .. } | Self::Numbers { .. } | Self::Hex { .. } | Self::Texts { .. } | Self::Common { .. } => {
+            Self::Dictionary { count, .. } => Some(*count as usize),
+            Self::Constant { .. } | Self::Numbers { .. } | Self::Hex { .. } | Self::DecodedStrings { .. } | Self::PartialDictionary { .. } => {
                 None
             }
         }
     }
 
     /// Returns the character class of all values. `quoted` is true for a quoted variable and false for a word.
-    pub(super) fn kind(&self, stored: &Stored, quoted: bool) -> Result<Kind, BlockError> {
-        let (digits, word) = if quoted { (Kind::Plain, Kind::Plain) } else { (Kind::Digits, Kind::Word) };
+    pub(super) fn char_class(&self, stored: &ValuesReader, quoted: bool) -> Result<CharClass, BlockError> {
+        let (digits, word) = if quoted { (CharClass::Plain, CharClass::Plain) } else { (CharClass::Digits, CharClass::Word) };
         Ok(match self {
-            Self::Same { from, to } => {
-                let value = stored.shapes()?.get(*from as usize..*to as usize).ok_or_else(malformed)?;
+            Self::Constant { from, to } => {
+                let value = stored.encodings()?.get(*from as usize..*to as usize).ok_or_else(malformed)?;
                 match value {
-                    value if quoted => kind_of(value),
-                    [b'0', _, ..] if value.iter().all(u8::is_ascii_digit) => Kind::Digits,
-                    value if value.iter().all(u8::is_ascii_digit) => Kind::Number,
-                    _ => Kind::Word,
+                    value if quoted => char_class_of(value),
+                    [b'0', _, ..] if value.iter().all(u8::is_ascii_digit) => CharClass::Digits,
+                    value if value.iter().all(u8::is_ascii_digit) => CharClass::Number,
+                    _ => CharClass::Word,
                 }
             }
-            Self::Numbers { digits: 0, .. } if !quoted => Kind::Number,
+            Self::Numbers { digits: 0, .. } if !quoted => CharClass::Number,
             Self::Numbers { .. } => digits,
             Self::Hex { .. } => word,
-            Self::Texts { kind, .. } if quoted => *kind,
-            Self::Texts { .. } => Kind::Word,
-            Self::Words { words, .. } => words.kind(stored, quoted)?,
-            Self::Common { both, .. } => {
-                let (common, rest) = (both[0].1.kind(stored, quoted)?, both[1].1.kind(stored, quoted)?);
+            Self::DecodedStrings { char_class, .. } if quoted => *char_class,
+            Self::DecodedStrings { .. } => CharClass::Word,
+            Self::Dictionary { dictionary, .. } => dictionary.char_class(stored, quoted)?,
+            Self::PartialDictionary { both, .. } => {
+                let (common, rest) = (both[0].1.char_class(stored, quoted)?, both[1].1.char_class(stored, quoted)?);
                 match (common, rest) {
                     (common, rest) if common == rest => common,
                     (common, rest) if quoted => common.max(rest),
-                    (Kind::Number | Kind::Digits, Kind::Number | Kind::Digits) => Kind::Digits,
+                    (CharClass::Number | CharClass::Digits, CharClass::Number | CharClass::Digits) => CharClass::Digits,
                     _ => word,
                 }
             }
@@ -348,9 +348,9 @@ impl Shape {
         match self {
             Self::Numbers { .. } => !hex,
             Self::Hex { .. } => hex,
-            Self::Words { words, .. } => words.has_digits(hex),
-            Self::Common { both, .. } => both.iter().any(|(_, shape)| shape.has_digits(hex)),
-            Self::Same { .. } | Self::Texts { .. } => false,
+            Self::Dictionary { dictionary, .. } => dictionary.has_digits(hex),
+            Self::PartialDictionary { both, .. } => both.iter().any(|(_, shape)| shape.has_digits(hex)),
+            Self::Constant { .. } | Self::DecodedStrings { .. } => false,
         }
     }
 }

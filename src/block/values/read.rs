@@ -1,58 +1,58 @@
 //! Decodes values, reading only the required parts of the columns. Malformed input results in an error, never a panic.
 
-use millpond_base::limits::BLOCK_INFLATED_BYTES_MAX;
+use millpond_base::limits::BLOCK_DECOMPRESSED_BYTES_MAX;
 
 use super::super::BlockError;
 use super::super::column::unzigzag;
 use super::super::masks::{WINDOW, all_within, ones};
-use super::super::planes::Numbers;
-use super::value::{Value, write_number};
-use super::{Hit, Shape, SingleTexts, Store, Stored, malformed};
+use super::super::planes::PlaneNumbers;
+use super::value::{PackedValue, write_number};
+use super::{Hit, ValueEncoding, LazyStrings, ValueColumn, ValuesReader, malformed};
 
 /// Random access to the values of one variable.
 #[derive(Debug)]
-pub(in super::super) enum Values<'a> {
+pub(in super::super) enum VariableValues<'a> {
     /// A constant and the number of values.
-    Same(&'a [u8], usize),
+    Constant(&'a [u8], usize),
     /// The zero-padded width (or 0), the minimum, and each value's distance from the minimum.
-    Numbers(usize, u64, Numbers<'a>),
+    Numbers(usize, u64, PlaneNumbers<'a>),
     /// The zero-padded width (or 0), and the integers decoded from their deltas.
-    Steps(usize, Vec<u64>),
+    Deltas(usize, Vec<u64>),
     Hex(usize, &'a [u8]),
     /// The number of the first string, the count, and the string reader.
-    Texts(usize, usize, SingleTexts<'a>),
+    Texts(usize, usize, LazyStrings<'a>),
     /// Strings that are not decoded. Only whether each matches a search is known.
-    Known(&'a [Hit]),
+    SearchResults(&'a [Hit]),
     /// The dictionary entries, their count, and each value's code.
-    Words(Box<Self>, usize, Index<'a>),
-    Common(Box<Common<'a>>),
+    Dictionary(Box<Self>, usize, DictionaryCodes<'a>),
+    PartialDictionary(Box<PartialDictionary<'a>>),
 }
 
 /// The dictionary code of each value.
 #[derive(Clone, Copy, Debug)]
-pub(in super::super) struct Index<'a> {
+pub(in super::super) struct DictionaryCodes<'a> {
     pub(super) low: &'a [u8],
     high: Option<&'a [u8]>,
 }
 
 /// Values encoded with a partial dictionary.
 #[derive(Debug)]
-pub(in super::super) struct Common<'a> {
-    words: Values<'a>,
-    rest: Values<'a>,
+pub(in super::super) struct PartialDictionary<'a> {
+    entries: VariableValues<'a>,
+    rest: VariableValues<'a>,
     /// The dictionary size.
     count: usize,
     /// Each value's code. A code of `count` or more means that the value is in `rest`.
     indexes: &'a [u8],
-    rare: Rare,
+    rare: RareValueIndex,
 }
 
 /// A rank/select index of the values that are not in the partial dictionary. For every 64 values, it holds a bit mask and the number of
 /// such values before them.
 #[derive(Debug)]
-pub(super) struct Rare(Vec<(u64, usize)>);
+pub(super) struct RareValueIndex(Vec<(u64, usize)>);
 
-impl Rare {
+impl RareValueIndex {
     /// Returns the number of rare values before position `at`.
     fn before(&self, at: usize) -> usize {
         let (mask, before) = self.0[at / WINDOW];
@@ -67,7 +67,7 @@ impl Rare {
     }
 }
 
-impl Index<'_> {
+impl DictionaryCodes<'_> {
     #[inline]
     pub(in super::super) fn get(&self, at: usize) -> usize {
         usize::from(self.low[at]) | self.high.map_or(0, |high| usize::from(high[at]) << 8)
@@ -78,145 +78,145 @@ impl Index<'_> {
         self.high.is_none().then_some(self.low)
     }
 
-    fn is_below(&self, words: usize) -> bool {
+    fn is_below(&self, dictionary: usize) -> bool {
         match self.high {
-            None => usize::from(self.low.iter().copied().fold(0, u8::max)) < words,
+            None => usize::from(self.low.iter().copied().fold(0, u8::max)) < dictionary,
             Some(high) => {
                 let all = self.low.iter().zip(high).map(|(low, high)| u16::from_le_bytes([*low, *high]));
-                usize::from(all.fold(0, u16::max)) < words
+                usize::from(all.fold(0, u16::max)) < dictionary
             }
         }
     }
 }
 
-impl Shape {
+impl ValueEncoding {
     /// Opens `count` values with this encoding, reading the columns they need.
-    pub(in super::super) fn open<'a>(&self, stored: &'a Stored, count: usize) -> Result<Values<'a>, BlockError> {
+    pub(in super::super) fn open<'a>(&self, stored: &'a ValuesReader, count: usize) -> Result<VariableValues<'a>, BlockError> {
         self.open_with(stored, count, None)
     }
 
     /// Reads and validates the codes of `count` dictionary-encoded values.
-    pub(super) fn index<'a>(&self, stored: &'a Stored, count: usize) -> Result<Index<'a>, BlockError> {
-        let Self::Words { count: distinct, planes, indexes, .. } = self else { return Err(malformed()) };
-        let bytes = stored.part(Store::Indexes, *indexes, usize::from(*planes) * count)?;
+    pub(super) fn codes<'a>(&self, stored: &'a ValuesReader, count: usize) -> Result<DictionaryCodes<'a>, BlockError> {
+        let Self::Dictionary { count: distinct, planes, indexes, .. } = self else { return Err(malformed()) };
+        let bytes = stored.part(ValueColumn::Indexes, *indexes, usize::from(*planes) * count)?;
         let (low, high) = bytes.split_at(count);
-        let index = Index { low, high: (!high.is_empty()).then_some(high) };
+        let index = DictionaryCodes { low, high: (!high.is_empty()).then_some(high) };
         if index.is_below(*distinct as usize) { Ok(index) } else { Err(malformed()) }
     }
 
     /// Like `index`, for a partial dictionary. Also returns the index of the rare values.
-    pub(super) fn index_of_common<'a>(&self, stored: &'a Stored, count: usize) -> Result<(&'a [u8], Rare), BlockError> {
-        let Self::Common { indexes, both } = self else { return Err(malformed()) };
-        let indexes = stored.part(Store::Indexes, *indexes, count)?;
+    pub(super) fn partial_codes<'a>(&self, stored: &'a ValuesReader, count: usize) -> Result<(&'a [u8], RareValueIndex), BlockError> {
+        let Self::PartialDictionary { indexes, both } = self else { return Err(malformed()) };
+        let indexes = stored.part(ValueColumn::Indexes, *indexes, count)?;
         let (mut rare, mut others) = (Vec::with_capacity(count / WINDOW + 1), 0);
         for mask in all_within(indexes, both[0].0 as u8, u8::MAX) {
             rare.push((mask, others));
             others += mask.count_ones() as usize;
         }
-        if others == both[1].0 as usize { Ok((indexes, Rare(rare))) } else { Err(malformed()) }
+        if others == both[1].0 as usize { Ok((indexes, RareValueIndex(rare))) } else { Err(malformed()) }
     }
 
     /// Returns the dictionary and its size, without reading the codes. A constant counts as a dictionary of one entry. Returns `None` for
     /// other encodings.
-    pub(in super::super) fn words<'a>(
+    pub(in super::super) fn dictionary<'a>(
         &self,
-        stored: &'a Stored,
+        stored: &'a ValuesReader,
         count: usize,
-    ) -> Result<Option<(Values<'a>, usize)>, BlockError> {
+    ) -> Result<Option<(VariableValues<'a>, usize)>, BlockError> {
         Ok(match self {
-            Self::Same { .. } => Some((self.open(stored, count)?, 1)),
-            Self::Words { count, words, .. } => Some((words.open(stored, *count as usize)?, *count as usize)),
-            Self::Numbers { .. } | Self::Hex { .. } | Self::Texts { .. } | Self::Common { .. } => None,
+            Self::Constant { .. } => Some((self.open(stored, count)?, 1)),
+            Self::Dictionary { count, dictionary, .. } => Some((dictionary.open(stored, *count as usize)?, *count as usize)),
+            Self::Numbers { .. } | Self::Hex { .. } | Self::DecodedStrings { .. } | Self::PartialDictionary { .. } => None,
         })
     }
 
-    /// Like [`Shape::open`], but if `known` gives each string's search result, no strings are read.
+    /// Like [`ValueEncoding::open`], but if `known` gives each string's search result, no strings are read.
     pub(super) fn open_with<'a>(
         &self,
-        stored: &'a Stored,
+        stored: &'a ValuesReader,
         count: usize,
         known: Option<&'a [Hit]>,
-    ) -> Result<Values<'a>, BlockError> {
+    ) -> Result<VariableValues<'a>, BlockError> {
         Ok(match self {
-            Self::Same { from, to } => Values::Same(stored.part(Store::Shapes, *from, (to - from) as usize)?, count),
-            Self::Numbers { steps, digits, least, planes, numbers, noise } => {
+            Self::Constant { from, to } => VariableValues::Constant(stored.part(ValueColumn::Encodings, *from, (to - from) as usize)?, count),
+            Self::Numbers { delta, digits, min, planes, numbers, incompressible } => {
                 let (packed, random) = planes.counts();
-                let packed = stored.part(Store::Numbers, *numbers, packed * count)?;
-                let random = stored.part(Store::Noise, *noise, random * count)?;
+                let packed = stored.part(ValueColumn::Numbers, *numbers, packed * count)?;
+                let random = stored.part(ValueColumn::Incompressible, *incompressible, random * count)?;
                 let read = planes.read(packed, random, count).ok_or_else(malformed)?;
-                if *steps { steps_of(*digits, *least, read) } else { Values::Numbers((*digits).into(), *least, read) }
+                if *delta { decode_deltas(*digits, *min, read) } else { VariableValues::Numbers((*digits).into(), *min, read) }
             }
             Self::Hex { digits, hex } => {
                 let bytes = usize::from(*digits).div_ceil(2) * count;
-                Values::Hex((*digits).into(), stored.part(Store::Hex, *hex, bytes)?)
+                VariableValues::Hex((*digits).into(), stored.part(ValueColumn::Hex, *hex, bytes)?)
             }
-            Self::Texts { first, .. } => {
+            Self::DecodedStrings { first, .. } => {
                 let first = *first as usize;
                 match known {
-                    Some(known) => Values::Known(known.get(first..first + count).ok_or_else(malformed)?),
-                    None => Values::Texts(first, count, stored.single_texts()),
+                    Some(known) => VariableValues::SearchResults(known.get(first..first + count).ok_or_else(malformed)?),
+                    None => VariableValues::Texts(first, count, stored.single_texts()),
                 }
             }
-            Self::Words { count: distinct, words, .. } => {
+            Self::Dictionary { count: distinct, dictionary, .. } => {
                 let distinct = *distinct as usize;
-                let words = words.open_with(stored, distinct, known)?;
-                Values::Words(Box::new(words), distinct, self.index(stored, count)?)
+                let dictionary = dictionary.open_with(stored, distinct, known)?;
+                VariableValues::Dictionary(Box::new(dictionary), distinct, self.codes(stored, count)?)
             }
-            Self::Common { both, .. } => {
+            Self::PartialDictionary { both, .. } => {
                 let [common, rest] = &**both;
                 let counts = (common.0 as usize, rest.0 as usize);
-                let words = common.1.open_with(stored, counts.0, known)?;
+                let dictionary = common.1.open_with(stored, counts.0, known)?;
                 let rest = rest.1.open_with(stored, counts.1, known)?;
-                let (indexes, rare) = self.index_of_common(stored, count)?;
-                Values::Common(Box::new(Common { words, rest, count: counts.0, indexes, rare }))
+                let (indexes, rare) = self.partial_codes(stored, count)?;
+                VariableValues::PartialDictionary(Box::new(PartialDictionary { entries: dictionary, rest, count: counts.0, indexes, rare }))
             }
         })
     }
 }
 
-fn steps_of<'a>(digits: u8, least: u64, steps: Numbers<'a>) -> Values<'a> {
+fn decode_deltas<'a>(digits: u8, least: u64, steps: PlaneNumbers<'a>) -> VariableValues<'a> {
     let mut numbers = steps.all();
     let mut before = least;
     for value in &mut numbers {
         before = before.wrapping_add(unzigzag(*value).cast_unsigned());
         *value = before;
     }
-    Values::Steps(digits.into(), numbers)
+    VariableValues::Deltas(digits.into(), numbers)
 }
 
-impl Values<'_> {
+impl VariableValues<'_> {
     /// Returns the dictionary size, which is 1 for a constant, or `None` for other encodings.
-    pub(in super::super) fn words(&self) -> Option<usize> {
+    pub(in super::super) fn dictionary_len(&self) -> Option<usize> {
         match self {
-            Self::Same(..) => Some(1),
-            Self::Words(_, count, _) => Some(*count),
+            Self::Constant(..) => Some(1),
+            Self::Dictionary(_, count, _) => Some(*count),
             Self::Numbers(..)
-            | Self::Steps(..)
+            | Self::Deltas(..)
             | Self::Hex(..)
             | Self::Texts(..)
-            | Self::Known(_)
-            | Self::Common(_) => None,
+            | Self::SearchResults(_)
+            | Self::PartialDictionary(_) => None,
         }
     }
 
     /// Returns the dictionary code of a value, or 0 if there is no dictionary.
     #[inline]
-    pub(in super::super) fn word(&self, at: usize) -> usize {
-        if let Self::Words(_, _, index) = self { index.get(at) } else { 0 }
+    pub(in super::super) fn code(&self, at: usize) -> usize {
+        if let Self::Dictionary(_, _, index) = self { index.get(at) } else { 0 }
     }
 
     /// Appends the value at position `at`.
     #[inline]
     pub(in super::super) fn write(&self, at: usize, out: &mut Vec<u8>) -> Result<(), BlockError> {
         match self {
-            Self::Same(value, _) => out.extend_from_slice(value),
+            Self::Constant(value, _) => out.extend_from_slice(value),
             Self::Numbers(digits, least, numbers) => write_number(least.wrapping_add(numbers.get(at)), *digits, out),
-            Self::Steps(digits, numbers) => write_number(numbers[at], *digits, out),
+            Self::Deltas(digits, numbers) => write_number(numbers[at], *digits, out),
             Self::Hex(digits, bytes) => write_hex(*digits, bytes, at, out),
-            Self::Known(_) => unreachable!("search results cannot be decoded"),
+            Self::SearchResults(_) => unreachable!("search results cannot be decoded"),
             Self::Texts(first, _, texts) => return texts.write(first + at, out),
-            Self::Words(words, _, index) => return words.write(index.get(at), out),
-            Self::Common(common) => {
+            Self::Dictionary(dictionary, _, index) => return dictionary.write(index.get(at), out),
+            Self::PartialDictionary(common) => {
                 let (values, at) = common.get(at);
                 return values.write(at, out);
             }
@@ -225,31 +225,31 @@ impl Values<'_> {
     }
 
     /// Decodes all values into `out`. The bytes of long values are appended to `pool`.
-    pub(in super::super) fn unpack(&self, pool: &mut Vec<u8>, out: &mut Vec<Value>) -> Result<(), BlockError> {
+    pub(in super::super) fn decode_all(&self, pool: &mut Vec<u8>, out: &mut Vec<PackedValue>) -> Result<(), BlockError> {
         match self {
-            Self::Same(_, count) => out.extend(std::iter::repeat_n(self.value(0, pool)?, *count)),
+            Self::Constant(_, count) => out.extend(std::iter::repeat_n(self.value(0, pool)?, *count)),
             Self::Numbers(digits, least, numbers) => numbers.each(
                 0..numbers.len(),
                 #[inline(always)]
                 |number| {
-                    out.push(Value::of_number(least.wrapping_add(number), *digits, pool));
+                    out.push(PackedValue::of_number(least.wrapping_add(number), *digits, pool));
                 },
             ),
-            Self::Steps(digits, numbers) => {
-                out.extend(numbers.iter().map(|number| Value::of_number(*number, *digits, pool)))
+            Self::Deltas(digits, numbers) => {
+                out.extend(numbers.iter().map(|number| PackedValue::of_number(*number, *digits, pool)))
             }
-            Self::Hex(digits, bytes) => self.unpack_written(bytes.len() / digits.div_ceil(2), pool, out)?,
-            Self::Texts(_, count, _) => self.unpack_written(*count, pool, out)?,
-            Self::Known(_) => unreachable!("search results cannot be decoded"),
-            Self::Words(words, count, index) => {
+            Self::Hex(digits, bytes) => self.decode_each(bytes.len() / digits.div_ceil(2), pool, out)?,
+            Self::Texts(_, count, _) => self.decode_each(*count, pool, out)?,
+            Self::SearchResults(_) => unreachable!("search results cannot be decoded"),
+            Self::Dictionary(dictionary, count, index) => {
                 let mut distinct = Vec::with_capacity(*count);
-                words.unpack(pool, &mut distinct)?;
+                dictionary.decode_all(pool, &mut distinct)?;
                 out.extend((0..index.low.len()).map(|at| distinct[index.get(at)]));
             }
-            Self::Common(common) => {
+            Self::PartialDictionary(common) => {
                 let (mut both, mut next) = (Vec::with_capacity(common.indexes.len()), common.count);
-                common.words.unpack(pool, &mut both)?;
-                common.rest.unpack(pool, &mut both)?;
+                common.entries.decode_all(pool, &mut both)?;
+                common.rest.decode_all(pool, &mut both)?;
                 out.extend(common.indexes.iter().map(|index| {
                     let is_rare = usize::from(*index) >= common.count;
                     let value = both[std::hint::select_unpredictable(is_rare, next, usize::from(*index))];
@@ -258,17 +258,17 @@ impl Values<'_> {
                 }));
             }
         }
-        if pool.len() <= BLOCK_INFLATED_BYTES_MAX { Ok(()) } else { Err(malformed()) }
+        if pool.len() <= BLOCK_DECOMPRESSED_BYTES_MAX { Ok(()) } else { Err(malformed()) }
     }
 
-    fn unpack_written(&self, count: usize, pool: &mut Vec<u8>, out: &mut Vec<Value>) -> Result<(), BlockError> {
+    fn decode_each(&self, count: usize, pool: &mut Vec<u8>, out: &mut Vec<PackedValue>) -> Result<(), BlockError> {
         (0..count).try_for_each(|at| self.value(at, pool).map(|value| out.push(value)))
     }
 
-    fn value(&self, at: usize, pool: &mut Vec<u8>) -> Result<Value, BlockError> {
+    fn value(&self, at: usize, pool: &mut Vec<u8>) -> Result<PackedValue, BlockError> {
         let from = pool.len();
         self.write(at, pool)?;
-        if pool.len() <= BLOCK_INFLATED_BYTES_MAX { Ok(Value::appended(pool, from)) } else { Err(malformed()) }
+        if pool.len() <= BLOCK_DECOMPRESSED_BYTES_MAX { Ok(PackedValue::appended(pool, from)) } else { Err(malformed()) }
     }
 
     /// Returns the string number of a value, or `None` if it is not stored as a string.
@@ -276,22 +276,22 @@ impl Values<'_> {
     pub(in super::super) fn text(&self, at: usize) -> Option<usize> {
         match self {
             Self::Texts(first, ..) => Some(first + at),
-            Self::Words(words, _, index) => words.text(index.get(at)),
-            Self::Common(common) => {
+            Self::Dictionary(dictionary, _, index) => dictionary.text(index.get(at)),
+            Self::PartialDictionary(common) => {
                 let (values, at) = common.get(at);
                 values.text(at)
             }
-            Self::Same(..) | Self::Numbers(..) | Self::Steps(..) | Self::Hex(..) | Self::Known(_) => None,
+            Self::Constant(..) | Self::Numbers(..) | Self::Deltas(..) | Self::Hex(..) | Self::SearchResults(_) => None,
         }
     }
 }
 
-impl<'a> Common<'a> {
+impl<'a> PartialDictionary<'a> {
     /// Returns the set that holds the value at `at`, and its position in that set.
     #[inline]
-    fn get(&self, at: usize) -> (&Values<'a>, usize) {
+    fn get(&self, at: usize) -> (&VariableValues<'a>, usize) {
         let index = usize::from(self.indexes[at]);
-        if index < self.count { (&self.words, index) } else { (&self.rest, self.rare.before(at)) }
+        if index < self.count { (&self.entries, index) } else { (&self.rest, self.rare.before(at)) }
     }
 }
 

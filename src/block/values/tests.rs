@@ -1,15 +1,15 @@
 use proptest::prelude::*;
 
-use super::super::frame::{Column, Container, Deflate, Head};
+use super::super::frame::{Column, BlockContainer, BlockWriter, BlockHeader};
 use super::*;
 
-static COLUMNS: Columns = Columns {
-    of: [Column::Shapes, Column::Numbers, Column::Noise, Column::Indexes, Column::Hex],
-    texts: TextsIn::Whole(Column::WordLengths, Column::Words),
+static COLUMNS: ValueColumns = ValueColumns {
+    of: [Column::Encodings, Column::Numbers, Column::Incompressible, Column::Indexes, Column::Hex],
+    texts: StringStorage::Whole(Column::WordLengths, Column::Words),
 };
 
 fn block(columns: &[(Column, &[u8])]) -> Vec<u8> {
-    let head = Head {
+    let header = BlockHeader {
         kind: 1,
         rows: 1,
         streams: 1,
@@ -19,21 +19,21 @@ fn block(columns: &[(Column, &[u8])]) -> Vec<u8> {
         max_timestamp: 0,
         raw_bytes: 0,
     };
-    Deflate::new(1, 0).block(&head, columns)
+    BlockWriter::new(1, 0).block(&header, columns)
 }
 
-fn stored(block: Vec<u8>) -> Stored {
-    Stored::new(&Container::open(block.into(), 1).unwrap(), &COLUMNS)
+fn stored(block: Vec<u8>) -> ValuesReader {
+    ValuesReader::new(&BlockContainer::open(block.into(), 1).unwrap(), &COLUMNS)
 }
 
-fn put(stores: &mut Stores, column: &[String]) {
+fn put(stores: &mut ValuesEncoder, column: &[String]) {
     let mut interner = Interner::default();
-    let values: Vec<Value> = column.iter().map(|text| interner.value(text.as_bytes(), text.len())).collect();
+    let values: Vec<PackedValue> = column.iter().map(|text| interner.value(text.as_bytes(), text.len())).collect();
     stores.put(&values, interner.pool());
 }
 
-fn back(columns: &[Vec<String>]) -> (Vec<u8>, Vec<Vec<String>>) {
-    let mut stores = Stores::new(&COLUMNS);
+fn round_trip(columns: &[Vec<String>]) -> (Vec<u8>, Vec<Vec<String>>) {
+    let mut stores = ValuesEncoder::new(&COLUMNS);
     let mut kinds = Vec::new();
     for column in columns {
         kinds.push(stores.write()[0].1.len());
@@ -41,11 +41,11 @@ fn back(columns: &[Vec<String>]) -> (Vec<u8>, Vec<Vec<String>>) {
     }
     let kinds = kinds.into_iter().map(|at| stores.write()[0].1[at]).collect();
     let stored = stored(block(&stores.write()));
-    let mut cursor = Cursor::new(&stored).unwrap();
+    let mut cursor = EncodingCursor::new(&stored).unwrap();
     let read = columns.iter().map(|column| {
-        let values = cursor.shape(column.len()).unwrap().open(&stored, column.len()).unwrap();
+        let values = cursor.next_encoding(column.len()).unwrap().open(&stored, column.len()).unwrap();
         let (mut pool, mut unpacked) = (Vec::new(), Vec::new());
-        values.unpack(&mut pool, &mut unpacked).unwrap();
+        values.decode_all(&mut pool, &mut unpacked).unwrap();
         let text = |at: usize| {
             let mut out = Vec::new();
             values.write(at, &mut out).unwrap();
@@ -59,8 +59,8 @@ fn back(columns: &[Vec<String>]) -> (Vec<u8>, Vec<Vec<String>>) {
     (kinds, read)
 }
 
-fn shape_of(kind: Kind) -> u8 {
-    TEXT_KINDS.iter().find(|(_, of)| *of == kind).unwrap().0
+fn tag_of(kind: CharClass) -> u8 {
+    STRING_TAGS.iter().find(|(_, of)| *of == kind).unwrap().0
 }
 
 fn texts(texts: &[&str]) -> Vec<String> {
@@ -69,25 +69,25 @@ fn texts(texts: &[&str]) -> Vec<String> {
 
 #[test]
 fn values_get_the_expected_encoding_and_round_trip() {
-    let drawn = |at: u64| at.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 8;
+    let random = |at: u64| at.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 8;
     let columns = [
-        (SAME, texts(&["a1", "a1"])),
+        (CONSTANT, texts(&["a1", "a1"])),
         (NUMBERS, texts(&["0", "17", "9999999999999999999"])),
         (NUMBERS, texts(&["007", "118", "000"])),
-        (STEPS, (0..100).map(|at| (5_000_000 + at * 3).to_string()).collect()),
-        (WORDS, texts(&["one1", "two2", "one1", "two2", "one1", "two2", "one1", "one1"])),
-        (shape_of(Kind::Plain), texts(&["07", "8", "9"])),
-        (shape_of(Kind::Plain), texts(&["x1", "", "é3"])),
-        (shape_of(Kind::Quoted), texts(&["a\\n", "b c", "\\\\", "say \\\"x\\\""])),
-        (shape_of(Kind::Escaped), texts(&["a\\n", "\\x41", "b"])),
-        (shape_of(Kind::Escaped), texts(&["\\u00e9", "\\\\"])),
-        (shape_of(Kind::Escaped), texts(&["a\\", "\\\\"])),
-        (shape_of(Kind::Text), texts(&["a\n", "b\\c"])),
-        (shape_of(Kind::Plain), texts(&["12345678901234567890", "1"])),
+        (DELTAS, (0..100).map(|at| (5_000_000 + at * 3).to_string()).collect()),
+        (DICTIONARY, texts(&["one1", "two2", "one1", "two2", "one1", "two2", "one1", "one1"])),
+        (tag_of(CharClass::Plain), texts(&["07", "8", "9"])),
+        (tag_of(CharClass::Plain), texts(&["x1", "", "é3"])),
+        (tag_of(CharClass::Quoted), texts(&["a\\n", "b c", "\\\\", "say \\\"x\\\""])),
+        (tag_of(CharClass::Escaped), texts(&["a\\n", "\\x41", "b"])),
+        (tag_of(CharClass::Escaped), texts(&["\\u00e9", "\\\\"])),
+        (tag_of(CharClass::Escaped), texts(&["a\\", "\\\\"])),
+        (tag_of(CharClass::Text), texts(&["a\n", "b\\c"])),
+        (tag_of(CharClass::Plain), texts(&["12345678901234567890", "1"])),
         (HEX, texts(&["00c0ffee0", "1234567ab", "fffffffff"])),
-        (COMMON, (0..400).map(|at| if at % 2 == 0 { "7".repeat(15) } else { drawn(at).to_string() }).collect()),
+        (PARTIAL_DICTIONARY, (0..400).map(|at| if at % 2 == 0 { "7".repeat(15) } else { random(at).to_string() }).collect()),
     ];
-    let (kinds, read) = back(&columns.iter().map(|(_, column)| column.clone()).collect::<Vec<_>>());
+    let (kinds, read) = round_trip(&columns.iter().map(|(_, column)| column.clone()).collect::<Vec<_>>());
     assert_eq!(kinds, columns.iter().map(|(kind, _)| *kind).collect::<Vec<_>>());
     assert_eq!(read, columns.map(|(_, column)| column));
 }
@@ -95,7 +95,7 @@ fn values_get_the_expected_encoding_and_round_trip() {
 #[test]
 fn reading_one_variable_does_not_read_the_frames_of_others() {
     const VALUES: usize = 3_000;
-    let (mut stores, mut columns) = (Stores::new(&COLUMNS), Vec::new());
+    let (mut stores, mut columns) = (ValuesEncoder::new(&COLUMNS), Vec::new());
     for variable in 0..5 {
         let column: Vec<String> = (0..VALUES).map(|at| (variable + at * at % 60_013).to_string()).collect();
         put(&mut stores, &column);
@@ -104,9 +104,9 @@ fn reading_one_variable_does_not_read_the_frames_of_others() {
     let mut block = block(&stores.write());
     *block.last_mut().unwrap() ^= 1;
     let stored = stored(block);
-    let mut cursor = Cursor::new(&stored).unwrap();
+    let mut cursor = EncodingCursor::new(&stored).unwrap();
     for (number, column) in columns.iter().enumerate() {
-        let values = cursor.shape(VALUES).unwrap().open(&stored, VALUES);
+        let values = cursor.next_encoding(VALUES).unwrap().open(&stored, VALUES);
         if number == 4 {
             assert!(
                 matches!(values, Err(BlockError::Checksum { .. })),
@@ -123,7 +123,7 @@ fn reading_one_variable_does_not_read_the_frames_of_others() {
 #[test]
 fn extreme_alternating_integers_round_trip() {
     let column: Vec<String> = (0..300_u64).map(|at| (at % 2 * 9_999_999_999_999_999_998 + at).to_string()).collect();
-    assert_eq!(back(std::slice::from_ref(&column)).1, [column]);
+    assert_eq!(round_trip(std::slice::from_ref(&column)).1, [column]);
 }
 
 proptest! {
@@ -137,7 +137,7 @@ proptest! {
             prop::collection::vec(prop_oneof!["[ab]{9}", "[0-9]{9}"], 1..200),
             prop::collection::vec(any::<String>(), 1..40),
         ], 0..6)) {
-        let (_, read) = back(&columns);
+        let (_, read) = round_trip(&columns);
         prop_assert_eq!(read, columns);
     }
 
@@ -148,10 +148,10 @@ proptest! {
     ) {
         let of = COLUMNS.of.into_iter().chain([Column::WordLengths, Column::Words]);
         let stored = stored(block(&of.zip(columns.iter().map(Vec::as_slice)).collect::<Vec<_>>()));
-        let mut cursor = Cursor::new(&stored).unwrap();
-        while let Ok(shape) = cursor.shape(count) {
+        let mut cursor = EncodingCursor::new(&stored).unwrap();
+        while let Ok(shape) = cursor.next_encoding(count) {
             if let Ok(values) = shape.open(&stored, count) {
-                let _ = values.unpack(&mut Vec::new(), &mut Vec::new());
+                let _ = values.decode_all(&mut Vec::new(), &mut Vec::new());
                 let _ = (0..count).try_for_each(|at| values.write(at, &mut Vec::new()));
             }
         }

@@ -3,7 +3,7 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::super::numbering::Numbering;
+use super::super::intern_table::InternTable;
 use super::DIGITS_MAX;
 
 /// The maximum length of an inline value.
@@ -18,14 +18,14 @@ const EIGHT_DIGITS: u64 = 100_000_000;
 /// A short value holds its bytes inline, zero-padded, with the length in the last byte. A long value holds a 32-bit offset into a pool and
 /// a 31-bit length.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in super::super) struct Value([u8; 8]);
+pub(in super::super) struct PackedValue([u8; 8]);
 
-impl Value {
+impl PackedValue {
     /// Creates an inline value from the first `len` bytes of `text`, if they fit. Faster if `text` has at least eight bytes.
     #[inline]
     fn short(text: &[u8], len: usize) -> Option<Self> {
         (len <= SHORT_MAX).then(|| {
-            let bits = text.first_chunk().map_or_else(|| word_of(text), |bytes| u64::from_le_bytes(*bytes));
+            let bits = text.first_chunk().map_or_else(|| load_u64(text), |bytes| u64::from_le_bytes(*bytes));
             Self((bits & ((1 << (8 * len)) - 1) | (len as u64) << 56).to_le_bytes())
         })
     }
@@ -111,7 +111,7 @@ impl Value {
         }
         let text = Some(self.text(pool)).filter(|_| len <= DIGITS_MAX)?;
         let (front, eights) = text.as_rchunks::<8>();
-        let mut number = if front.is_empty() { 0 } else { parse(word_of(front), front.len())? };
+        let mut number = if front.is_empty() { 0 } else { parse(load_u64(front), front.len())? };
         for eight in eights {
             number = number * EIGHT_DIGITS + parse(u64::from_le_bytes(*eight), 8)?;
         }
@@ -121,7 +121,7 @@ impl Value {
 
 /// Loads up to eight bytes as a little-endian integer.
 #[inline]
-fn word_of(text: &[u8]) -> u64 {
+fn load_u64(text: &[u8]) -> u64 {
     let half = |bytes: &[u8; 4]| u64::from(u32::from_le_bytes(*bytes));
     match text.first_chunk().zip(text.last_chunk()) {
         Some((first, last)) => half(first) | half(last) << (8 * (text.len() - 4)),
@@ -172,7 +172,7 @@ fn eight_digits(number: u64) -> u64 {
 
 /// Appends a number, zero-padded to `digits`.
 pub(super) fn write_number(number: u64, digits: usize, out: &mut Vec<u8>) {
-    if let Some(short) = Value::short_number(number, digits) {
+    if let Some(short) = PackedValue::short_number(number, digits) {
         return short.write(&[], out);
     }
     if number >= EIGHT_DIGITS || digits > 8 {
@@ -185,15 +185,15 @@ pub(super) fn write_number(number: u64, digits: usize, out: &mut Vec<u8>) {
 #[derive(Debug, Default)]
 pub(in super::super) struct Interner {
     pool: Vec<u8>,
-    long: Vec<Value>,
-    known: Numbering,
+    long: Vec<PackedValue>,
+    known: InternTable,
 }
 
 impl Interner {
     /// Interns the first `len` bytes of `text`.
     #[inline]
-    pub(in super::super) fn value(&mut self, text: &[u8], len: usize) -> Value {
-        match Value::short(text, len) {
+    pub(in super::super) fn value(&mut self, text: &[u8], len: usize) -> PackedValue {
+        match PackedValue::short(text, len) {
             Some(short) => short,
             None => self.long(&text[..len]),
         }
@@ -201,18 +201,18 @@ impl Interner {
 
     /// Interns a value from another pool.
     #[inline]
-    pub(in super::super) fn adopt(&mut self, value: Value, pool: &[u8]) -> Value {
+    pub(in super::super) fn adopt(&mut self, value: PackedValue, pool: &[u8]) -> PackedValue {
         if value.is_long() { self.long(value.text(pool)) } else { value }
     }
 
     #[inline(never)]
-    fn long(&mut self, text: &[u8]) -> Value {
+    fn long(&mut self, text: &[u8]) -> PackedValue {
         let Self { pool, long, known } = self;
-        let (number, is_new) = known.number(xxh3_64(text), |number| long[number as usize].text(pool) == text);
+        let (number, is_new) = known.intern(xxh3_64(text), |number| long[number as usize].text(pool) == text);
         if is_new {
             let from = pool.len();
             pool.extend_from_slice(text);
-            long.push(Value::appended(pool, from));
+            long.push(PackedValue::appended(pool, from));
             pool.push(b' ');
         }
         long[number as usize]
@@ -225,7 +225,7 @@ impl Interner {
 
     /// Clears the interner, keeping capacity for the same number of values.
     pub(in super::super) fn clear(&mut self) {
-        self.known.begin(self.long.len());
+        self.known.reset(self.long.len());
         self.pool.clear();
         self.long.clear();
     }
@@ -250,7 +250,7 @@ mod tests {
         #[test]
         fn number_formatting_matches_the_standard_library(bits in any::<u64>(), less in 0..64, digits in 0..=DIGITS_MAX) {
             let (number, mut pool) = (bits >> less, Vec::new());
-            let (value, expected) = (Value::of_number(number, digits, &mut pool), format!("{number:0digits$}"));
+            let (value, expected) = (PackedValue::of_number(number, digits, &mut pool), format!("{number:0digits$}"));
             prop_assert_eq!(value.text(&pool), expected.as_bytes());
         }
 

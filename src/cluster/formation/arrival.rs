@@ -4,24 +4,24 @@
 use millpond_base::mutant;
 /// The decision about a newly connecting process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Arrival {
+pub enum ArrivalDecision {
     /// Accept it as the node.
-    Welcome,
+    Accept,
     /// Wait until the connected process responds or times out.
-    Waits,
+    Wait,
     /// The connected process is alive, so the new one is a duplicate and must exit.
-    Twin,
+    Duplicate,
 }
 
-impl Arrival {
+impl ArrivalDecision {
     /// `connected` means that a process with this id is connected, accepted and not suspected. `answered` means that it has responded to a
     /// heartbeat sent after the new process arrived.
     pub fn of(connected: bool, answered: bool) -> Self {
         match (connected, answered) {
-            (false, _) => Self::Welcome,
-            (true, _) if mutant!(TwinTakesOver) => Self::Welcome,
-            (true, false) => Self::Waits,
-            (true, true) => Self::Twin,
+            (false, _) => Self::Accept,
+            (true, _) if mutant!(TwinTakesOver) => Self::Accept,
+            (true, false) => Self::Wait,
+            (true, true) => Self::Duplicate,
         }
     }
 }

@@ -6,34 +6,34 @@
 
 use std::fmt;
 
-use millpond_base::class::Class;
-use millpond_base::id::{Level, NodeId};
+use millpond_base::class::ErrorClass;
+use millpond_base::id::{ClusterVersion, NodeId};
 use millpond_base::limits;
 use serde::{Deserialize, Serialize};
 
 /// The supported versions of the node-to-node protocol: hellos, Raft messages, calls and the commands in Raft logs. These are the cluster
 /// versions.
-const PROTOCOL: Versions = Versions { oldest: Level::FIRST.0, newest: Level::NEWEST.0 };
+const PROTOCOL: VersionRange = VersionRange { oldest: ClusterVersion::FIRST.0, newest: ClusterVersion::NEWEST.0 };
 /// The supported formats of the WAL, segments, snapshots and registry. Increment on every change that an older build cannot read. Versions
 /// below 4 are rejected, because their blocks have a different layout.
-const DISK: Versions = Versions { oldest: 4, newest: 5 };
+const DISK: VersionRange = VersionRange { oldest: 4, newest: 5 };
 
 /// An inclusive range of supported versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Versions {
+pub struct VersionRange {
     pub oldest: u16,
     /// Never lower than `oldest`.
     pub newest: u16,
 }
 
-impl Versions {
+impl VersionRange {
     /// Returns whether the ranges have a version in common.
-    fn meet(self, other: Self) -> bool {
+    fn overlaps(self, other: Self) -> bool {
         self.oldest.max(other.oldest) <= self.newest.min(other.newest)
     }
 }
 
-impl fmt::Display for Versions {
+impl fmt::Display for VersionRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { oldest, newest } = self;
         if oldest == newest { write!(f, "{newest}") } else { write!(f, "{oldest} to {newest}") }
@@ -45,8 +45,8 @@ impl fmt::Display for Versions {
 pub struct Build {
     /// The release version, for display only.
     pub version: String,
-    pub protocol: Versions,
-    pub disk: Versions,
+    pub protocol: VersionRange,
+    pub disk: VersionRange,
 }
 
 impl Default for Build {
@@ -58,25 +58,25 @@ impl Default for Build {
 
 impl Build {
     /// Returns this build with its oldest protocol version raised to the cluster version, which excludes builds that do not support it.
-    pub fn at_level(&self, level: Level) -> Self {
+    pub fn at_cluster_version(&self, cluster_version: ClusterVersion) -> Self {
         let mut build = self.clone();
-        build.protocol.oldest = build.protocol.oldest.max(level.0);
+        build.protocol.oldest = build.protocol.oldest.max(cluster_version.0);
         build
     }
 
     /// Checks that this build can share a cluster with the peer's build.
-    pub fn judge(&self, node: NodeId, peer: &Self) -> Result<(), BuildRefusal> {
+    pub fn check_compatible(&self, node: NodeId, peer: &Self) -> Result<(), IncompatibleBuild> {
         let bounded = peer.version.len() <= limits::BUILD_VERSION_BYTES_MAX;
-        let refuse = |what: &'static str, ours: Versions, theirs: Versions| BuildRefusal {
+        let refuse = |what: &'static str, ours: VersionRange, theirs: VersionRange| IncompatibleBuild {
             node,
             what,
             ours: (self.version.clone(), ours),
             theirs: (if bounded { peer.version.clone() } else { "of unknown version".to_owned() }, theirs),
         };
-        if !self.protocol.meet(peer.protocol) {
+        if !self.protocol.overlaps(peer.protocol) {
             return Err(refuse("protocol", self.protocol, peer.protocol));
         }
-        if !self.disk.meet(peer.disk) {
+        if !self.disk.overlaps(peer.disk) {
             return Err(refuse("disk formats", self.disk, peer.disk));
         }
         if bounded { Ok(()) } else { Err(refuse("version number", self.protocol, peer.protocol)) }
@@ -89,20 +89,20 @@ impl Build {
     "node {node} runs millpond {} with {what} {}, this node runs millpond {} with {what} {}: upgrade one node at a time, through a \
      version that supports both", theirs.0, theirs.1, ours.0, ours.1
 )]
-pub struct BuildRefusal {
+pub struct IncompatibleBuild {
     /// The peer.
     pub node: NodeId,
     /// The name of the incompatible component.
     pub what: &'static str,
     /// This node's release version and supported range.
-    pub ours: (String, Versions),
+    pub ours: (String, VersionRange),
     /// The peer's release version and supported range.
-    pub theirs: (String, Versions),
+    pub theirs: (String, VersionRange),
 }
 
-impl BuildRefusal {
-    pub fn class(&self) -> Class {
-        Class::Refuse
+impl IncompatibleBuild {
+    pub fn class(&self) -> ErrorClass {
+        ErrorClass::Refuse
     }
 }
 
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     fn build(version: &str, protocol: (u16, u16), disk: (u16, u16)) -> Build {
-        let of = |(oldest, newest)| Versions { oldest, newest };
+        let of = |(oldest, newest)| VersionRange { oldest, newest };
         Build { version: version.to_owned(), protocol: of(protocol), disk: of(disk) }
     }
 
@@ -120,26 +120,26 @@ mod tests {
         let (old, next, later) =
             (build("0.1.0", (1, 1), (1, 1)), build("0.2.0", (1, 2), (1, 3)), build("0.3.0", (2, 2), (2, 3)));
         for (one, other, together) in [(&old, &next, true), (&next, &later, true), (&old, &later, false)] {
-            assert_eq!(one.judge(NodeId(2), other).is_ok(), together, "{one:?} {other:?}");
-            assert_eq!(other.judge(NodeId(1), one).is_ok(), together, "{other:?} {one:?}");
+            assert_eq!(one.check_compatible(NodeId(2), other).is_ok(), together, "{one:?} {other:?}");
+            assert_eq!(other.check_compatible(NodeId(1), one).is_ok(), together, "{other:?} {one:?}");
         }
-        assert_eq!(Build::default().judge(NodeId(2), &Build::default()), Ok(()));
+        assert_eq!(Build::default().check_compatible(NodeId(2), &Build::default()), Ok(()));
     }
 
     #[test]
     fn the_error_names_both_builds_and_their_supported_versions() {
         let (ours, theirs) = (build("0.1.0", (1, 2), (1, 1)), build("0.9.0", (2, 4), (3, 4)));
-        let said = ours.judge(NodeId(7), &theirs).unwrap_err().to_string();
-        assert!(said.starts_with("node 7 runs millpond 0.9.0 with disk formats 3 to 4, "), "{said}");
-        assert!(said.contains("this node runs millpond 0.1.0 with disk formats 1: "), "{said}");
-        let said = build("0.1.0", (1, 1), (1, 1)).judge(NodeId(7), &theirs).unwrap_err().to_string();
-        assert!(said.contains("protocol 2 to 4") && said.contains("protocol 1:"), "{said}");
+        let message = ours.check_compatible(NodeId(7), &theirs).unwrap_err().to_string();
+        assert!(message.starts_with("node 7 runs millpond 0.9.0 with disk formats 3 to 4, "), "{message}");
+        assert!(message.contains("this node runs millpond 0.1.0 with disk formats 1: "), "{message}");
+        let message = build("0.1.0", (1, 1), (1, 1)).check_compatible(NodeId(7), &theirs).unwrap_err().to_string();
+        assert!(message.contains("protocol 2 to 4") && message.contains("protocol 1:"), "{message}");
     }
 
     #[test]
     fn an_oversized_version_string_is_not_echoed() {
         let long = build(&"9".repeat(limits::BUILD_VERSION_BYTES_MAX + 1), (1, 1), (1, 1));
-        let said = Build::default().judge(NodeId(7), &long).unwrap_err().to_string();
-        assert!(said.contains("of unknown version"), "{said}");
+        let message = Build::default().check_compatible(NodeId(7), &long).unwrap_err().to_string();
+        assert!(message.contains("of unknown version"), "{message}");
     }
 }

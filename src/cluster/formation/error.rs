@@ -1,11 +1,11 @@
 //! Errors of the handshake and of cluster formation.
 
-use millpond_base::class::Class;
-use millpond_base::id::{ClusterId, NodeId, StoreId};
+use millpond_base::class::ErrorClass;
+use millpond_base::id::{ClusterId, NodeId, DataDirId};
 
 /// The reason for rejecting a peer's hello. No other messages are exchanged with a rejected peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum HelloRefusal {
+pub enum HelloError {
     #[error("a peer has the same node id as this node ({node}); give each node a unique id")]
     SameNode { node: NodeId },
     /// The peer was never a member, or has been removed.
@@ -13,9 +13,9 @@ pub enum HelloRefusal {
     UnknownNode { node: NodeId },
     /// The hello exceeds the size limits.
     #[error("the hello of node {node} lists more nodes or settings than a cluster can have")]
-    Excessive { node: NodeId },
+    TooLarge { node: NodeId },
     #[error("node {node} has a different `{key}` in its cluster settings; make cluster.toml the same on all nodes")]
-    Setting {
+    SettingMismatch {
         node: NodeId,
         /// The first key that differs.
         key: String,
@@ -23,75 +23,75 @@ pub enum HelloRefusal {
     #[error("node {node} belongs to cluster {theirs}, but this node belongs to {ours}")]
     OtherCluster { node: NodeId, ours: ClusterId, theirs: ClusterId },
     #[error("node {node} has data directory {theirs}, but cluster {cluster} expects {recorded}; it must not vote")]
-    OtherStore { node: NodeId, cluster: ClusterId, recorded: StoreId, theirs: StoreId },
+    WrongDataDir { node: NodeId, cluster: ClusterId, recorded: DataDirId, theirs: DataDirId },
     #[error(
         "node {node} started from an older copy of its data directory, and lacks records and votes that it has acknowledged"
     )]
-    OlderFolder { node: NodeId },
+    StaleDataDir { node: NodeId },
     #[error("node {node} belongs to cluster {cluster}, but this node's data directory does not")]
-    WithoutUs { node: NodeId, cluster: ClusterId },
+    SelfNotMember { node: NodeId, cluster: ClusterId },
     #[error(
         "node {node} claims to be in cluster {cluster}, but that id does not match the founding nodes and data directories it lists"
     )]
     Inconsistent { node: NodeId, cluster: ClusterId },
 }
 
-impl HelloRefusal {
-    pub fn class(&self) -> Class {
+impl HelloError {
+    pub fn class(&self) -> ErrorClass {
         match self {
             Self::SameNode { .. }
             | Self::UnknownNode { .. }
-            | Self::Excessive { .. }
-            | Self::Setting { .. }
+            | Self::TooLarge { .. }
+            | Self::SettingMismatch { .. }
             | Self::OtherCluster { .. }
-            | Self::OtherStore { .. }
-            | Self::OlderFolder { .. }
-            | Self::WithoutUs { .. }
-            | Self::Inconsistent { .. } => Class::Refuse,
+            | Self::WrongDataDir { .. }
+            | Self::StaleDataDir { .. }
+            | Self::SelfNotMember { .. }
+            | Self::Inconsistent { .. } => ErrorClass::Refuse,
         }
     }
 }
 
 /// A fatal formation error. The process reports it and exits.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum FormError {
+pub enum FormationError {
     #[error(
-        "this data directory belongs to node {folder}, but the configured node id is {configured}; start it as node {folder}, or \
+        "this data directory belongs to node {owner}, but the configured node id is {configured}; start it as node {owner}, or \
          give node {configured} its own directory"
     )]
     OtherNode {
         /// The node that owns the data directory.
-        folder: NodeId,
+        owner: NodeId,
         configured: NodeId,
     },
     /// The identity in the data directory contradicts itself.
     #[error(
         "this data directory belongs to cluster {cluster}, but its stored membership does not list node {node} with directory id \
-         {store}; start with an empty directory and run `millpond node replace`"
+         {data_dir}; start with an empty directory and run `millpond node replace`"
     )]
-    FolderChanged { cluster: ClusterId, node: NodeId, store: StoreId },
+    InconsistentIdentity { cluster: ClusterId, node: NodeId, data_dir: DataDirId },
     /// The node was removed from the cluster, or its data directory was replaced.
     #[error(
-        "this data directory ({store}) is no longer registered for node {node} in cluster {cluster}: {}",
+        "this data directory ({data_dir}) is no longer registered for node {node} in cluster {cluster}: {}",
         recorded.map_or_else(
             || "the node was permanently removed. To rejoin, start with an empty directory and a new node id".to_owned(),
             |recorded| format!("it was replaced by data directory {recorded}. Start node {node} with that directory")
         )
     )]
-    NotOurFolder {
+    DataDirNotRegistered {
         node: NodeId,
-        store: StoreId,
+        data_dir: DataDirId,
         cluster: ClusterId,
         /// The data directory that the cluster expects, or `None` if the node was removed.
-        recorded: Option<StoreId>,
+        recorded: Option<DataDirId>,
     },
     #[error(
-        "this data directory ({store}) is an older copy: node {peer} has seen a later state of it. It lacks records and votes that \
+        "this data directory ({data_dir}) is an older copy: node {peer} has seen a later state of it. It lacks records and votes that \
          the cluster relies on, so node {node} quarantines it and starts with an empty directory"
     )]
-    OlderFolder {
+    StaleDataDir {
         node: NodeId,
-        store: StoreId,
+        data_dir: DataDirId,
         /// The peer that has seen a later generation.
         peer: NodeId,
     },
@@ -99,7 +99,7 @@ pub enum FormError {
         "node {node} is already running at {address} with a copy of this data directory: was this host cloned? Leave that node \
          running; to add a node, start this one with an empty directory and a new id"
     )]
-    Twin {
+    DuplicateProcess {
         node: NodeId,
         /// The address of the other process.
         address: String,
@@ -108,7 +108,7 @@ pub enum FormError {
     #[error(
         "node {peer} of cluster {cluster} has a different `{key}` in its cluster settings; make cluster.toml the same on all nodes"
     )]
-    OtherSettings {
+    SettingMismatch {
         peer: NodeId,
         cluster: ClusterId,
         /// The first key that differs.
@@ -121,17 +121,17 @@ pub enum FormError {
     SameNode { node: NodeId },
 }
 
-impl FormError {
-    pub fn class(&self) -> Class {
+impl FormationError {
+    pub fn class(&self) -> ErrorClass {
         match self {
             Self::OtherNode { .. }
-            | Self::FolderChanged { .. }
-            | Self::NotOurFolder { .. }
-            | Self::OlderFolder { .. }
-            | Self::Twin { .. }
-            | Self::OtherSettings { .. }
+            | Self::InconsistentIdentity { .. }
+            | Self::DataDirNotRegistered { .. }
+            | Self::StaleDataDir { .. }
+            | Self::DuplicateProcess { .. }
+            | Self::SettingMismatch { .. }
             | Self::TwoClusters { .. }
-            | Self::SameNode { .. } => Class::Fatal,
+            | Self::SameNode { .. } => ErrorClass::Fatal,
         }
     }
 }

@@ -14,117 +14,117 @@
 //! - Once the cluster exists, its membership decides who belongs to it, and configuration files do not. The newest membership that a node
 //!   has seen wins, from any source: it was committed, and a node that was offline may know only an older one.
 
-mod ages;
+mod generation;
 mod arrival;
 mod build;
 mod error;
-mod words;
+mod types;
 
 use std::collections::BTreeMap;
 
-use millpond_base::id::{Boot, ClusterId, NodeId, StoreId};
+use millpond_base::id::{BootId, ClusterId, NodeId, DataDirId};
 
-pub use ages::{Ages, Lived};
-pub use arrival::Arrival;
-pub use build::{Build, BuildRefusal, Versions};
-pub use error::{FormError, HelloRefusal};
-pub use words::{
-    Belonging, Claim, Enrolled, Fingerprint, Formed, Hello, Identity, MetadataGroup, Roll, Settings, cluster_id,
+pub use generation::{Generations, AnnouncedGeneration};
+pub use arrival::ArrivalDecision;
+pub use build::{Build, IncompatibleBuild, VersionRange};
+pub use error::{FormationError, HelloError};
+pub use types::{
+    JoinRecord, ClusterClaim, MembershipEntry, SettingsFingerprint, FormationRecord, Hello, NodeIdentity, MetadataGroup, Membership, FormationSettings, cluster_id,
 };
 
 /// Describes a node that found a cluster whose membership does not list its data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Outside {
+pub struct NotMember {
     pub node: NodeId,
     /// This node's data directory.
-    pub store: StoreId,
+    pub data_dir: DataDirId,
     pub cluster: ClusterId,
     /// The data directory that the cluster expects for this node, or `None` if the node is not a member.
-    pub recorded: Option<StoreId>,
+    pub recorded: Option<DataDirId>,
 }
 
 /// The next action of this node during cluster formation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Decision {
+pub enum FormationDecision {
     /// Wait for the other initial nodes. The node must not vote.
     Waiting {
         /// The nodes that are not connected.
         missing: Vec<NodeId>,
         /// The nodes that are connected but were rejected, with the reason.
-        refused: Vec<(NodeId, HelloRefusal)>,
+        refused: Vec<(NodeId, HelloError)>,
     },
     /// Wait until the cluster adds this node and its data directory. The node must not vote.
-    Outside(Outside),
+    NotMember(NotMember),
     /// Persist this in the node identity, then call [`Formation::recorded`] and start the metadata replica.
-    Form(Belonging),
+    Form(JoinRecord),
     /// Start the metadata replica. The node's membership is already persisted.
-    Resume(Belonging),
+    Resume(JoinRecord),
     /// Quarantine the data directory, which is a stale copy, and start with an empty one.
-    SetAside(FormError),
+    Quarantine(FormationError),
     /// Exit with this error.
-    Refuse(FormError),
+    Refuse(FormationError),
 }
 
 /// One node's view of cluster formation.
 #[derive(Clone, Debug)]
 pub struct Formation {
-    settings: Settings,
-    identity: Identity,
+    settings: FormationSettings,
+    identity: NodeIdentity,
     /// The newest known membership of this node's cluster, or `None` while the node is uninitialized.
-    roll: Option<Roll>,
+    membership: Option<Membership>,
     /// The last hello of each connected peer, including rejected ones.
     peers: BTreeMap<NodeId, Hello>,
-    ages: Ages,
+    generations: Generations,
     /// A peer that has seen a later generation of this node's data directory.
-    outlived: Option<NodeId>,
+    stale_reported_by: Option<NodeId>,
     /// The address of another process with this node's id.
-    twin: Option<String>,
+    duplicate_address: Option<String>,
 }
 
 impl Formation {
     /// Creates the initial state from the configuration and the persisted identity.
-    pub fn new(settings: Settings, identity: Identity) -> Self {
-        let roll = identity.belongs.as_ref().map(Belonging::roll);
-        let (peers, ages) = (BTreeMap::new(), Ages::default());
-        Self { settings, identity, roll, peers, ages, outlived: None, twin: None }
+    pub fn new(settings: FormationSettings, identity: NodeIdentity) -> Self {
+        let membership = identity.belongs.as_ref().map(JoinRecord::membership);
+        let (peers, generations) = (BTreeMap::new(), Generations::default());
+        Self { settings, identity, membership, peers, generations, stale_reported_by: None, duplicate_address: None }
     }
 
     /// Sets the generations that were read from disk.
     #[must_use]
-    pub fn aged(self, ages: Ages) -> Self {
-        Self { ages, ..self }
+    pub fn with_generations(self, generations: Generations) -> Self {
+        Self { generations, ..self }
     }
 
     /// Returns the generation of this data directory and the last known generations of its peers.
-    pub fn ages(&self) -> &Ages {
-        &self.ages
+    pub fn generations(&self) -> &Generations {
+        &self.generations
     }
 
     /// Records that `stored` is durable. Keeps peer generations that were learned in the meantime.
-    pub fn raised(&mut self, stored: &Ages) {
-        self.ages.raised_to(stored);
+    pub fn on_generations_persisted(&mut self, stored: &Generations) {
+        self.generations.advance_to(stored);
     }
 
     /// Records a peer's report that another live process with this node's id is connected to it.
-    pub fn has_twin(&mut self, address: String) {
-        self.twin = Some(address);
+    pub fn on_duplicate_process(&mut self, address: String) {
+        self.duplicate_address = Some(address);
     }
 
     /// Returns whether this process must stop, because its data directory is stale or it is a duplicate.
-    pub fn is_over(&self) -> bool {
-        self.outlived.is_some() || self.twin.is_some()
+    pub fn must_stop(&self) -> bool {
+        self.stale_reported_by.is_some() || self.duplicate_address.is_some()
     }
 
     /// Returns this node's hello.
-    pub fn hello(&self, boot: Boot) -> Hello {
-        let claim = self.identity.belongs.as_ref().zip(self.roll.as_ref());
+    pub fn hello(&self, boot: BootId) -> Hello {
+        let claim = self.identity.belongs.as_ref().zip(self.membership.as_ref());
         Hello {
             node: self.settings.node,
             store: self.identity.store,
             boot,
             fingerprint: self.settings.fingerprint.clone(),
-            claim: claim.map(|(belongs, roll)| Claim { formed: belongs.formed.clone(), roll: roll.clone() }),
-            ages: Some(self.ages.clone()),
+            claim: claim.map(|(belongs, membership)| ClusterClaim { formed: belongs.formed.clone(), roll: membership.clone() }),
+            ages: Some(self.generations.clone()),
         }
     }
 
@@ -133,18 +133,18 @@ impl Formation {
     ///
     /// # Errors
     /// An error means that no other messages may be exchanged with this peer.
-    pub fn met(&mut self, hello: Hello) -> Result<(), HelloRefusal> {
-        let verdict = self.judge(&hello);
-        let claim = self.sound(&hello).filter(|claim| self.is_ours(claim));
+    pub fn on_hello(&mut self, hello: Hello) -> Result<(), HelloError> {
+        let verdict = self.validate(&hello);
+        let claim = self.valid_claim(&hello).filter(|claim| self.is_ours(claim));
         if let Some(claim) = claim {
-            self.learned(claim.roll.clone());
-            if let Some(ages) = &hello.ages {
-                self.compare_ages(&hello, ages, verdict.is_ok());
+            self.update_membership(claim.roll.clone());
+            if let Some(generations) = &hello.ages {
+                self.compare_generations(&hello, generations, verdict.is_ok());
             }
         }
         let known = self.settings.initial.contains(&hello.node)
             || hello.node == self.settings.node
-            || self.roll.as_ref().is_some_and(|roll| roll.nodes.contains_key(&hello.node));
+            || self.membership.as_ref().is_some_and(|membership| membership.nodes.contains_key(&hello.node));
         let newer = self.peers.get(&hello.node).is_none_or(|before| before.boot <= hello.boot);
         if known && newer {
             self.peers.insert(hello.node, hello);
@@ -153,37 +153,37 @@ impl Formation {
     }
 
     /// Checks whether a peer has seen a later generation of this data directory, and records the peer's generation if it was accepted.
-    fn compare_ages(&mut self, hello: &Hello, ages: &Ages, accepted: bool) {
-        if ages.of(self.identity.store).is_some_and(|told| self.ages.is_outlived_by(told)) {
-            self.outlived = Some(hello.node);
+    fn compare_generations(&mut self, hello: &Hello, generations: &Generations, accepted: bool) {
+        if generations.last_seen(self.identity.store).is_some_and(|last_seen| self.generations.is_stale(last_seen)) {
+            self.stale_reported_by = Some(hello.node);
         }
         if accepted {
-            self.ages.hear(hello.store, ages);
-            let roll = self.roll.as_ref();
-            self.ages.keep(|store| roll.is_some_and(|roll| roll.nodes.values().any(|node| node.store == store)));
+            self.generations.observe(hello.store, generations);
+            let membership = self.membership.as_ref();
+            self.generations.retain_peers(|data_dir| membership.is_some_and(|membership| membership.nodes.values().any(|node| node.store == data_dir)));
         }
     }
 
     /// Handles a peer disconnect.
-    pub fn parted(&mut self, node: NodeId) {
+    pub fn on_disconnect(&mut self, node: NodeId) {
         self.peers.remove(&node);
     }
 
     /// Records that the result of a `Form` decision is durable.
-    pub fn recorded(&mut self, belonging: Belonging) {
-        self.roll = Some(belonging.roll());
+    pub fn on_persisted(&mut self, belonging: JoinRecord) {
+        self.membership = Some(belonging.membership());
         self.identity.belongs = Some(belonging);
-        let claims = self.peers.values().filter_map(|hello| self.sound(hello)).filter(|claim| self.is_ours(claim));
-        let latest = claims.map(|claim| &claim.roll).max_by_key(|roll| roll.applied).cloned();
-        if let Some(roll) = latest {
-            self.learned(roll);
+        let claims = self.peers.values().filter_map(|hello| self.valid_claim(hello)).filter(|claim| self.is_ours(claim));
+        let latest = claims.map(|claim| &claim.roll).max_by_key(|membership| membership.applied).cloned();
+        if let Some(membership) = latest {
+            self.update_membership(membership);
         }
     }
 
     /// Updates the membership from the local state or from a peer in the same cluster. Ignores an older membership.
-    pub fn learned(&mut self, roll: Roll) {
-        if self.roll.as_ref().is_some_and(|known| known.applied < roll.applied) {
-            self.roll = Some(roll);
+    pub fn update_membership(&mut self, membership: Membership) {
+        if self.membership.as_ref().is_some_and(|known| known.applied < membership.applied) {
+            self.membership = Some(membership);
         }
     }
 
@@ -193,163 +193,163 @@ impl Formation {
     }
 
     /// Returns the newest known membership, or `None` while the node is uninitialized.
-    pub fn roll(&self) -> Option<&Roll> {
-        self.roll.as_ref()
+    pub fn membership(&self) -> Option<&Membership> {
+        self.membership.as_ref()
     }
 
     /// Returns the peer's cluster claim if it is within the size limits and consistent.
-    fn sound<'a>(&self, hello: &'a Hello) -> Option<&'a Claim> {
-        hello.claim.as_ref().filter(|claim| hello.is_bounded() && claim.adds_up())
+    fn valid_claim<'a>(&self, hello: &'a Hello) -> Option<&'a ClusterClaim> {
+        hello.claim.as_ref().filter(|claim| hello.is_within_limits() && claim.is_consistent())
     }
 
-    fn is_ours(&self, claim: &Claim) -> bool {
+    fn is_ours(&self, claim: &ClusterClaim) -> bool {
         self.identity.belongs.as_ref().is_some_and(|belongs| belongs.formed.cluster == claim.formed.cluster)
     }
 
     /// Checks whether a peer is accepted. Both sides of a connection run this check.
-    pub fn judge(&self, hello: &Hello) -> Result<(), HelloRefusal> {
+    pub fn validate(&self, hello: &Hello) -> Result<(), HelloError> {
         let node = hello.node;
         if node == self.settings.node {
-            return Err(HelloRefusal::SameNode { node });
+            return Err(HelloError::SameNode { node });
         }
-        if !hello.is_bounded() {
-            return Err(HelloRefusal::Excessive { node });
+        if !hello.is_within_limits() {
+            return Err(HelloError::TooLarge { node });
         }
         let (ours, theirs) = (self.identity.belongs.as_ref(), hello.claim.as_ref());
         let to_form = ours.is_none() && theirs.is_none();
         if to_form && !self.settings.initial.contains(&node) {
-            return Err(HelloRefusal::UnknownNode { node });
+            return Err(HelloError::UnknownNode { node });
         }
-        if let Some(key) = self.settings.fingerprint.differs(&hello.fingerprint, to_form) {
-            return Err(HelloRefusal::Setting { node, key });
+        if let Some(key) = self.settings.fingerprint.first_difference(&hello.fingerprint, to_form) {
+            return Err(HelloError::SettingMismatch { node, key });
         }
-        if let Some(claim) = theirs.filter(|claim| !claim.adds_up()) {
-            return Err(HelloRefusal::Inconsistent { node, cluster: claim.formed.cluster });
+        if let Some(claim) = theirs.filter(|claim| !claim.is_consistent()) {
+            return Err(HelloError::Inconsistent { node, cluster: claim.formed.cluster });
         }
-        let (cluster, roll) = match (ours, theirs) {
+        let (cluster, membership) = match (ours, theirs) {
             (None, None) => return Ok(()),
             (Some(ours), Some(theirs)) if ours.formed.cluster != theirs.formed.cluster => {
                 let (ours, theirs) = (ours.formed.cluster, theirs.formed.cluster);
-                return Err(HelloRefusal::OtherCluster { node, ours, theirs });
+                return Err(HelloError::OtherCluster { node, ours, theirs });
             }
-            (Some(ours), theirs) => (ours.formed.cluster, self.latest(theirs)),
-            (None, Some(theirs)) => (theirs.formed.cluster, self.latest(Some(theirs))),
+            (Some(ours), theirs) => (ours.formed.cluster, self.latest_membership(theirs)),
+            (None, Some(theirs)) => (theirs.formed.cluster, self.latest_membership(Some(theirs))),
         };
-        let Some(roll) = roll else { return Err(HelloRefusal::UnknownNode { node }) };
-        if ours.is_none() && !roll.knows(self.settings.node, self.identity.store) {
-            return Err(HelloRefusal::WithoutUs { node, cluster });
+        let Some(membership) = membership else { return Err(HelloError::UnknownNode { node }) };
+        if ours.is_none() && !membership.has_member(self.settings.node, self.identity.store) {
+            return Err(HelloError::SelfNotMember { node, cluster });
         }
-        match roll.nodes.get(&node) {
-            None => Err(HelloRefusal::UnknownNode { node }),
-            Some(_) if self.has_outlived(hello) => Err(HelloRefusal::OlderFolder { node }),
-            Some(_) if roll.knows(node, hello.store) => Ok(()),
+        match membership.nodes.get(&node) {
+            None => Err(HelloError::UnknownNode { node }),
+            Some(_) if self.is_peer_stale(hello) => Err(HelloError::StaleDataDir { node }),
+            Some(_) if membership.has_member(node, hello.store) => Ok(()),
             Some(enrolled) => {
-                Err(HelloRefusal::OtherStore { node, cluster, recorded: enrolled.store, theirs: hello.store })
+                Err(HelloError::WrongDataDir { node, cluster, recorded: enrolled.store, theirs: hello.store })
             }
         }
     }
 
     /// Returns whether this node has seen a later generation of the peer's data directory.
-    fn has_outlived(&self, hello: &Hello) -> bool {
-        let told = self.ages.of(hello.store);
-        hello.ages.as_ref().zip(told).is_some_and(|(ages, told)| ages.is_outlived_by(told))
+    fn is_peer_stale(&self, hello: &Hello) -> bool {
+        let last_seen = self.generations.last_seen(hello.store);
+        hello.ages.as_ref().zip(last_seen).is_some_and(|(generations, last_seen)| generations.is_stale(last_seen))
     }
 
     /// Returns the newest membership among this node's, the one in `claim`, and those of peers that claim the same cluster.
-    fn latest<'a>(&'a self, claim: Option<&'a Claim>) -> Option<&'a Roll> {
+    fn latest_membership<'a>(&'a self, claim: Option<&'a ClusterClaim>) -> Option<&'a Membership> {
         let peers = self
             .peers
             .values()
-            .filter_map(|hello| self.sound(hello))
+            .filter_map(|hello| self.valid_claim(hello))
             .filter(|other| claim.is_some_and(|claim| claim.formed.cluster == other.formed.cluster));
-        let rolls = peers.chain(claim).map(|claim| &claim.roll);
-        rolls.chain(self.roll.as_ref()).max_by_key(|roll| roll.applied)
+        let memberships = peers.chain(claim).map(|claim| &claim.roll);
+        memberships.chain(self.membership.as_ref()).max_by_key(|membership| membership.applied)
     }
 
     /// Returns the next action. Call it after every change until the node stops waiting. Later calls detect that the node was removed, or
     /// its data directory replaced, while it was offline.
-    pub fn decide(&self) -> Decision {
+    pub fn decide(&self) -> FormationDecision {
         let decision = self.check_self().and_then(|()| match &self.identity.belongs {
-            Some(belonging) => Ok(Decision::Resume(belonging.clone())),
-            None => self.decide_blank(),
+            Some(belonging) => Ok(FormationDecision::Resume(belonging.clone())),
+            None => self.decide_uninitialized(),
         });
         match decision {
             Ok(decision) => decision,
-            Err(why @ FormError::OlderFolder { .. }) => Decision::SetAside(why),
-            Err(why) => Decision::Refuse(why),
+            Err(why @ FormationError::StaleDataDir { .. }) => FormationDecision::Quarantine(why),
+            Err(why) => FormationDecision::Refuse(why),
         }
     }
 
-    fn check_self(&self) -> Result<(), FormError> {
-        let (node, store) = (self.settings.node, self.identity.store);
+    fn check_self(&self) -> Result<(), FormationError> {
+        let (node, data_dir) = (self.settings.node, self.identity.store);
         if self.identity.node != node {
-            return Err(FormError::OtherNode { folder: self.identity.node, configured: node });
+            return Err(FormationError::OtherNode { owner: self.identity.node, configured: node });
         }
         let Some(belonging) = &self.identity.belongs else { return Ok(()) };
         let cluster = belonging.formed.cluster;
-        if let Some(address) = self.twin.clone() {
-            return Err(FormError::Twin { node, address });
+        if let Some(address) = self.duplicate_address.clone() {
+            return Err(FormationError::DuplicateProcess { node, address });
         }
-        if !belonging.roll().knows(node, store) {
-            return Err(FormError::FolderChanged { cluster, node, store });
+        if !belonging.membership().has_member(node, data_dir) {
+            return Err(FormationError::InconsistentIdentity { cluster, node, data_dir });
         }
         // The known membership is never older than the one with which this node joined.
-        match &self.roll {
-            Some(roll) if !roll.knows(node, store) => {
-                let recorded = roll.nodes.get(&node).map(|enrolled| enrolled.store);
-                Err(FormError::NotOurFolder { node, store, cluster, recorded })
+        match &self.membership {
+            Some(membership) if !membership.has_member(node, data_dir) => {
+                let recorded = membership.nodes.get(&node).map(|enrolled| enrolled.store);
+                Err(FormationError::DataDirNotRegistered { node, data_dir, cluster, recorded })
             }
-            Some(_) | None => self.outlived.map_or(Ok(()), |peer| Err(FormError::OlderFolder { node, store, peer })),
+            Some(_) | None => self.stale_reported_by.map_or(Ok(()), |peer| Err(FormationError::StaleDataDir { node, data_dir, peer })),
         }
     }
 
-    fn decide_blank(&self) -> Result<Decision, FormError> {
-        let (node, store) = (self.settings.node, self.identity.store);
+    fn decide_uninitialized(&self) -> Result<FormationDecision, FormationError> {
+        let (node, data_dir) = (self.settings.node, self.identity.store);
         if self.peers.contains_key(&node) {
-            return Err(FormError::SameNode { node });
+            return Err(FormationError::SameNode { node });
         }
-        if let Some(claim) = self.met_cluster()? {
-            return Ok(self.decide_at(claim));
+        if let Some(claim) = self.discovered_cluster()? {
+            return Ok(self.decide_join(claim));
         }
-        let refusal = |hello: &Hello| self.judge(hello).err().map(|why| (hello.node, why));
+        let refusal = |hello: &Hello| self.validate(hello).err().map(|why| (hello.node, why));
         let refused: Vec<_> = self.peers.values().filter_map(refusal).collect();
         let others = self.settings.initial.iter().filter(|other| **other != node);
         let missing: Vec<_> = others.copied().filter(|other| !self.peers.contains_key(other)).collect();
         // A node that is not in the initial list never forms a cluster. It waits to join one.
         let forms = self.settings.initial.contains(&node);
         if !refused.is_empty() || !missing.is_empty() || !forms {
-            return Ok(Decision::Waiting { missing, refused });
+            return Ok(FormationDecision::Waiting { missing, refused });
         }
-        let mut stores: BTreeMap<_, _> = self.peers.values().map(|hello| (hello.node, hello.store)).collect();
-        stores.insert(node, store);
-        Ok(Decision::Form(Belonging { formed: Formed::of(stores), joined: None }))
+        let mut data_dirs: BTreeMap<_, _> = self.peers.values().map(|hello| (hello.node, hello.store)).collect();
+        data_dirs.insert(node, data_dir);
+        Ok(FormationDecision::Form(JoinRecord { formed: FormationRecord::of(data_dirs), joined: None }))
     }
 
     /// Decides whether an uninitialized node joins the cluster that it found, or waits to be added.
-    fn decide_at(&self, claim: &Claim) -> Decision {
-        let (node, store) = (self.settings.node, self.identity.store);
-        let (formed, roll) = (claim.formed.clone(), self.latest(Some(claim)).unwrap_or(&claim.roll));
-        let enrolled = roll.nodes.get(&node);
-        if !roll.knows(node, store) {
+    fn decide_join(&self, claim: &ClusterClaim) -> FormationDecision {
+        let (node, data_dir) = (self.settings.node, self.identity.store);
+        let (formed, membership) = (claim.formed.clone(), self.latest_membership(Some(claim)).unwrap_or(&claim.roll));
+        let enrolled = membership.nodes.get(&node);
+        if !membership.has_member(node, data_dir) {
             let recorded = enrolled.map(|enrolled| enrolled.store);
-            return Decision::Outside(Outside { node, store, cluster: formed.cluster, recorded });
+            return FormationDecision::NotMember(NotMember { node, data_dir, cluster: formed.cluster, recorded });
         }
         // If the node still has the replica id from the formation, it is a founder.
         let founder = enrolled.map(|enrolled| enrolled.replica) == formed.metadata_group().replicas.get(&node).copied();
-        let joined = (!founder).then(|| roll.clone());
-        Decision::Form(Belonging { formed, joined })
+        let joined = (!founder).then(|| membership.clone());
+        FormationDecision::Form(JoinRecord { formed, joined })
     }
 
     /// Returns the cluster that the peers of this uninitialized node belong to, if any.
-    fn met_cluster(&self) -> Result<Option<&Claim>, FormError> {
-        let mut met: Option<&Claim> = None;
-        for (hello, claim) in self.peers.values().filter_map(|hello| Some((hello, self.sound(hello)?))) {
+    fn discovered_cluster(&self) -> Result<Option<&ClusterClaim>, FormationError> {
+        let mut met: Option<&ClusterClaim> = None;
+        for (hello, claim) in self.peers.values().filter_map(|hello| Some((hello, self.valid_claim(hello)?))) {
             let cluster = claim.formed.cluster;
-            if let Some(key) = self.settings.fingerprint.differs(&hello.fingerprint, false) {
-                return Err(FormError::OtherSettings { peer: hello.node, cluster, key });
+            if let Some(key) = self.settings.fingerprint.first_difference(&hello.fingerprint, false) {
+                return Err(FormationError::SettingMismatch { peer: hello.node, cluster, key });
             }
             if let Some(before) = met.filter(|before| before.formed.cluster != cluster) {
-                return Err(FormError::TwoClusters { one: before.formed.cluster, other: cluster });
+                return Err(FormationError::TwoClusters { one: before.formed.cluster, other: cluster });
             }
             met = Some(claim);
         }

@@ -4,8 +4,8 @@
 //! Operations are authorized the same way as in the HTTP routes. Access is measured by probing, independently of the grant comparison under
 //! test.
 
-use millpond_base::access::{AUDIT_TENANT, Grant, Identity, Operation, Role, TenantLimits, Token, TokenHash};
-use millpond_base::id::{Level, NodeId};
+use millpond_base::access::{AUDIT_TENANT, Grant, Principal, Operation, Role, TenantLimits, Token, TokenHash};
+use millpond_base::id::{ClusterVersion, NodeId};
 use proptest::collection::{btree_set, vec};
 use proptest::option;
 use proptest::prelude::*;
@@ -13,8 +13,8 @@ use proptest::sample::{select, subsequence};
 use proptest::test_runner::RngSeed;
 use serde_json::{from_value, json};
 
-use super::{apply, placed_on};
-use crate::{Applied, Cluster, Command};
+use super::{apply, placed_cluster};
+use crate::{CommandOutcome, ClusterState, ClusterCommand};
 
 const TENANTS: [&str; 3] = ["a", "b", AUDIT_TENANT];
 /// No grant names this tenant.
@@ -26,32 +26,32 @@ const TIMES: [i64; 4] = [0, 10, 20, i64::MAX - 1];
 
 /// One thing that a credential can do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Power {
+enum Capability {
     Sends(&'static str),
     Reads(&'static str, &'static [&'static str]),
     Has(Role),
     ClusterWide(Role),
 }
 
-fn powers(identity: &Identity) -> Vec<Power> {
-    let may = |operation| identity.authorize(operation).is_ok();
-    let mut powers = Vec::new();
+fn capabilities(principal: &Principal) -> Vec<Capability> {
+    let may = |operation| principal.authorize(operation).is_ok();
+    let mut capabilities = Vec::new();
     for tenant in TENANTS.into_iter().chain([UNNAMED]) {
-        if may(Operation::Use(Role::Write)) && identity.sends_for(Some(tenant)).is_ok() {
-            powers.push(Power::Sends(tenant));
+        if may(Operation::Use(Role::Write)) && principal.write_tenant(Some(tenant)).is_ok() {
+            capabilities.push(Capability::Sends(tenant));
         }
-        if may(Operation::Use(Role::Read)) && identity.asks_of(Some(tenant)).is_ok() {
-            let is_seen = |stream: &&[&str]| identity.grant.matchers.iter().all(|one| stream.contains(&&*one.name));
-            powers.extend(
-                STREAMS.into_iter().filter(|stream| is_seen(stream)).map(|stream| Power::Reads(tenant, stream)),
+        if may(Operation::Use(Role::Read)) && principal.query_tenants(Some(tenant)).is_ok() {
+            let is_seen = |stream: &&[&str]| principal.grant.matchers.iter().all(|one| stream.contains(&&*one.name));
+            capabilities.extend(
+                STREAMS.into_iter().filter(|stream| is_seen(stream)).map(|stream| Capability::Reads(tenant, stream)),
             );
         }
     }
     for role in [Role::Operate, Role::Admin] {
-        powers.extend(may(Operation::Use(role)).then_some(Power::Has(role)));
-        powers.extend(may(Operation::ClusterWide(role)).then_some(Power::ClusterWide(role)));
+        capabilities.extend(may(Operation::Use(role)).then_some(Capability::Has(role)));
+        capabilities.extend(may(Operation::ClusterWide(role)).then_some(Capability::ClusterWide(role)));
     }
-    powers
+    capabilities
 }
 
 /// Returns whether the new limits allow anything that the old ones did not.
@@ -78,10 +78,10 @@ fn expiry() -> impl Strategy<Value = Option<i64>> {
     option::of(select(&[5, 15, 25][..]))
 }
 
-fn command() -> impl Strategy<Value = Command> {
+fn command() -> impl Strategy<Value = ClusterCommand> {
     let name = || (0..6_u8).prop_map(|number| format!("token-{number}"));
     let create = (any::<[u8; 32]>(), name(), grant(), expiry()).prop_map(|(hash, name, grant, expires)| {
-        Command::CreateToken { hash: TokenHash(hash), token: Token { name, grant, created: 0, expires } }
+        ClusterCommand::CreateToken { hash: TokenHash(hash), token: Token { name, grant, created: 0, expires } }
     });
     let limit = || option::of(select(&[1, 50, 5_000][..]));
     let limits = (limit(), limit(), limit()).prop_map(|(rate_bytes, burst_bytes, retention_seconds)| TenantLimits {
@@ -91,42 +91,42 @@ fn command() -> impl Strategy<Value = Command> {
         ..TenantLimits::default()
     });
     let set = (select(&TENANTS[..]), option::of(limits))
-        .prop_map(|(tenant, limits)| Command::SetTenant { tenant: tenant.to_owned(), limits });
+        .prop_map(|(tenant, limits)| ClusterCommand::SetTenant { tenant: tenant.to_owned(), limits });
     prop_oneof![
         4 => create,
-        2 => name().prop_map(|name| Command::RevokeToken { name }),
+        2 => name().prop_map(|name| ClusterCommand::RevokeToken { name }),
         3 => set,
-        1 => select(vec![Command::DrainNode { node: NodeId(4) }, Command::SetReplication { copies: 1 }]),
+        1 => select(vec![ClusterCommand::DrainNode { node: NodeId(4) }, ClusterCommand::SetReplication { copies: 1 }]),
     ]
 }
 
-fn holder(token: &Token) -> Identity {
-    Identity { name: token.name.as_str().into(), grant: token.grant.clone(), expires: token.expires }
+fn principal_of(token: &Token) -> Principal {
+    Principal { name: token.name.as_str().into(), grant: token.grant.clone(), expires: token.expires }
 }
 
 /// Checks the effect of one command against the principal's original access.
-fn check(principal: &Identity, before: &Cluster, after: &Cluster) -> Result<(), TestCaseError> {
-    let held = powers(principal);
-    let holds = |token: &Token| powers(&holder(token)).iter().all(|power| held.contains(power));
+fn check(principal: &Principal, before: &ClusterState, after: &ClusterState) -> Result<(), TestCaseError> {
+    let held = capabilities(principal);
+    let holds = |token: &Token| capabilities(&principal_of(token)).iter().all(|power| held.contains(power));
     for (hash, token) in after.access.tokens.iter().filter(|(hash, _)| !before.access.tokens.contains_key(hash)) {
-        prop_assert!(holds(token) && held.contains(&Power::Has(Role::Admin)), "the principal created {token:?}");
+        prop_assert!(holds(token) && held.contains(&Capability::Has(Role::Admin)), "the principal created {token:?}");
         for now in TIMES.into_iter().filter(|now| principal.expires.is_some_and(|expires| expires <= *now)) {
-            prop_assert!(after.access.identify(hash, now).is_err(), "{token:?} outlives its creator");
+            prop_assert!(after.access.authenticate(hash, now).is_err(), "{token:?} outlives its creator");
         }
     }
     for (_, token) in before.access.tokens.iter().filter(|(hash, _)| !after.access.tokens.contains_key(hash)) {
-        prop_assert!(holds(token) && held.contains(&Power::Has(Role::Admin)), "the principal revoked {token:?}");
+        prop_assert!(holds(token) && held.contains(&Capability::Has(Role::Admin)), "the principal revoked {token:?}");
     }
     for tenant in TENANTS {
         let [old, new] = [before, after].map(|cluster| cluster.access.tenants.get(tenant).copied().unwrap_or_default());
-        let owns = held.contains(&Power::Has(Role::Admin)) && held.contains(&Power::Reads(tenant, &[]));
+        let owns = held.contains(&Capability::Has(Role::Admin)) && held.contains(&Capability::Reads(tenant, &[]));
         let lowers_own = owns && tenant != AUDIT_TENANT && !is_looser(old, new);
-        let allowed = old == new || lowers_own || held.contains(&Power::ClusterWide(Role::Admin));
+        let allowed = old == new || lowers_own || held.contains(&Capability::ClusterWide(Role::Admin));
         prop_assert!(allowed, "the principal changed the limits of {tenant} from {old:?} to {new:?}");
     }
-    if (Cluster { access: before.access.clone(), applied: before.applied, ..after.clone() }) != *before {
+    if (ClusterState { access: before.access.clone(), applied: before.applied, ..after.clone() }) != *before {
         let is_unrestricted = principal.grant.tenants.is_empty() && principal.grant.matchers.is_empty();
-        prop_assert!(is_unrestricted && held.contains(&Power::Has(Role::Operate)), "the principal changed the cluster");
+        prop_assert!(is_unrestricted && held.contains(&Capability::Has(Role::Operate)), "the principal changed the cluster");
     }
     Ok(())
 }
@@ -145,19 +145,19 @@ proptest! {
         of_others in vec(command(), 0..8),
         own in vec((any::<prop::sample::Index>(), command()), 1..24),
     ) {
-        let mut cluster = placed_on(4, 3);
-        for command in [Command::RaiseLevel { level: Level::ACCESS }].iter().chain(&of_others) {
+        let mut cluster = placed_cluster(4, 3);
+        for command in [ClusterCommand::RaiseLevel { level: ClusterVersion::ACCESS }].iter().chain(&of_others) {
             apply(&mut cluster, command);
         }
-        let principal = Identity { name: "principal".into(), grant, expires };
+        let principal = Principal { name: "principal".into(), grant, expires };
         let mut credentials = vec![principal.clone()];
         for (credential, command) in own {
             if credential.get(&credentials).authorize(cluster.operation(&command)).is_err() {
                 continue;
             }
             let before = cluster.clone();
-            if let (Applied::AccessChanged, Command::CreateToken { token, .. }) = (apply(&mut cluster, &command), &command) {
-                credentials.push(holder(token));
+            if let (CommandOutcome::AccessChanged, ClusterCommand::CreateToken { token, .. }) = (apply(&mut cluster, &command), &command) {
+                credentials.push(principal_of(token));
             }
             check(&principal, &before, &cluster)?;
         }
@@ -167,7 +167,7 @@ proptest! {
     fn an_admin_may_create_and_revoke_a_token_like_its_own(grant in grant(), expires in expiry()) {
         let grant = Grant { roles: [Role::Admin].into(), ..grant };
         let token = Token { name: "twin".to_owned(), grant, created: 0, expires };
-        prop_assert_eq!(holder(&token).authorize(Operation::CreateToken(&token)), Ok(()));
-        prop_assert_eq!(holder(&token).authorize(Operation::ManageToken(Some(&token))), Ok(()));
+        prop_assert_eq!(principal_of(&token).authorize(Operation::CreateToken(&token)), Ok(()));
+        prop_assert_eq!(principal_of(&token).authorize(Operation::ManageToken(Some(&token))), Ok(()));
     }
 }

@@ -3,7 +3,7 @@
 //! must converge.
 
 use millpond_base::limits;
-use millpond_placement::{Desired, NodeView, Observed, ShardView, Wish, plan_moves};
+use millpond_placement::{DesiredState, NodeView, ObservedState, ShardView, ProposedMove, plan_moves};
 use proptest::sample::Index as Pick;
 
 use super::*;
@@ -56,8 +56,8 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-struct World {
-    cluster: Cluster,
+struct ClusterModel {
+    cluster: ClusterState,
     zones: bool,
     now: u64,
     /// The time since which each unreachable node has been unreachable.
@@ -71,19 +71,19 @@ struct World {
     next_store: u128,
 }
 
-impl World {
-    fn new(nodes: u64, shards: u32, copies: usize, zones: bool) -> Self {
-        let possible = |few: &usize| *few <= copies && *few as u64 <= nodes;
-        let copies = [5, 3, 1].into_iter().find(possible).unwrap();
-        let mut cluster = Cluster::default();
-        let Command::Form { cluster: id, mut members, highest_replica } = form(nodes) else { panic!() };
+impl ClusterModel {
+    fn new(nodes: u64, shards: u32, replication_factor: usize, zones: bool) -> Self {
+        let possible = |few: &usize| *few <= replication_factor && *few as u64 <= nodes;
+        let replication_factor = [5, 3, 1].into_iter().find(possible).unwrap();
+        let mut cluster = ClusterState::default();
+        let ClusterCommand::Form { cluster: id, mut members, highest_replica } = form(nodes) else { panic!() };
         for (node, member) in &mut members {
             member.zone = zone(zones, node.0);
         }
-        apply(&mut cluster, &Command::Form { cluster: id, members, highest_replica });
+        apply(&mut cluster, &ClusterCommand::Form { cluster: id, members, highest_replica });
         let all = cluster.members().keys().copied().collect();
-        let map = plan_initial(&all, shards, copies, &mut cluster.replica_ids());
-        apply(&mut cluster, &Command::PlaceShards { map });
+        let map = plan_initial(&all, shards, replication_factor, &mut cluster.replica_ids());
+        apply(&mut cluster, &ClusterCommand::PlaceShards { map });
         let bytes = (0..shards).map(|shard| (ShardId(shard), SHARD_BYTES)).collect();
         let used = (1..=cluster.replica_ids().highest().0).map(ReplicaId).collect();
         let (gone, full, given_up) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
@@ -95,7 +95,7 @@ impl World {
     }
 
     fn live(&self, shard: ShardId) -> BTreeSet<ReplicaId> {
-        let homes = self.cluster.homes(shard).into_iter();
+        let homes = self.cluster.replica_locations(shard).into_iter();
         let live = homes.filter(|(replica, node)| !self.gone.contains_key(node) && !self.given_up.contains(replica));
         live.map(|(replica, _)| replica).collect()
     }
@@ -106,25 +106,25 @@ impl World {
     }
 
     /// Returns whether every group has a live majority, both now and after its move.
-    fn is_bearable(&self) -> bool {
+    fn all_groups_have_quorum(&self) -> bool {
         self.groups().iter().all(|placement| {
-            let after = self.cluster.moves().get(&placement.shard).map(|under_way| under_way.outcome(placement));
+            let after = self.cluster.moves().get(&placement.shard).map(|active_move| active_move.placement_after(placement));
             self.has_majority(placement) && after.is_none_or(|after| self.has_majority(&after))
         })
     }
 
-    fn observed(&self) -> Observed<'_> {
+    fn observed(&self) -> ObservedState<'_> {
         let held = |node: &NodeId| {
             let shards = self.cluster.shards().shards.iter();
             let held = shards.filter(|placement| placement.replicas.contains_key(node));
             held.map(|placement| self.bytes[&placement.shard]).sum()
         };
-        let view = |(node, member): (&NodeId, &Member)| {
+        let view = |(node, member): (&NodeId, &ClusterMember)| {
             let view = NodeView {
                 state: member.state,
-                gone_ms: self.gone.get(node).map(|since| self.now - since),
+                unreachable_ms: self.gone.get(node).map(|since| self.now - since),
                 zone: member.zone.clone(),
-                has_room: !self.full.contains(node),
+                has_disk_space: !self.full.contains(node),
                 bytes: held(node),
             };
             (*node, view)
@@ -136,7 +136,7 @@ impl World {
             let bytes = self.bytes.get(&shard).copied().unwrap_or_default();
             (shard, ShardView { leader, bytes, live, given_up: self.given_up.clone() })
         };
-        Observed {
+        ObservedState {
             nodes: self.cluster.members().iter().map(view).collect(),
             map: self.cluster.shards(),
             metadata: self.cluster.metadata(),
@@ -146,23 +146,23 @@ impl World {
         }
     }
 
-    fn desired(&self) -> Desired {
-        Desired::new(self.cluster.copies() as usize, GRACE_MS, true)
+    fn desired(&self) -> DesiredState {
+        DesiredState::new(self.cluster.replication_factor() as usize, GRACE_MS, true)
     }
 
-    fn plan(&self) -> Vec<Wish> {
-        let wishes = plan_moves(&self.observed(), &self.desired());
-        assert_eq!(wishes, plan_moves(&self.observed(), &self.desired()), "planning must be deterministic");
-        wishes
+    fn plan(&self) -> Vec<ProposedMove> {
+        let proposed_moves = plan_moves(&self.observed(), &self.desired());
+        assert_eq!(proposed_moves, plan_moves(&self.observed(), &self.desired()), "planning must be deterministic");
+        proposed_moves
     }
 
     /// Returns whether `node` may be given a replica. Restates the rule independently of the planner.
     fn may_take(&self, node: NodeId, placement: &Placement, remove: Option<NodeId>) -> bool {
         let active = self.cluster.members().get(&node).is_some_and(|member| member.state == MemberState::Active);
-        let room = !self.full.contains(&node) || placement.shard == ShardId::METADATA;
+        let has_space = !self.full.contains(&node) || placement.shard == ShardId::METADATA;
         let held = placement.replicas.get(&node);
         let free = held.is_none_or(|held| remove == Some(node) && self.cluster.lost().contains(held));
-        active && room && free && !self.gone.contains_key(&node)
+        active && has_space && free && !self.gone.contains_key(&node)
     }
 
     fn is_dead(&self, node: NodeId, replica: ReplicaId) -> bool {
@@ -172,13 +172,13 @@ impl World {
     }
 
     /// Checks that a proposed move is valid, and starts it.
-    fn begin(&mut self, wish: Wish) {
-        let Wish { shard, add, remove, why } = wish;
+    fn begin(&mut self, proposed: ProposedMove) {
+        let ProposedMove { shard, add, remove, why } = proposed;
         let placement = self.cluster.placement(shard).unwrap().clone();
-        assert!(self.has_majority(&placement), "{wish:?} could not be committed");
+        assert!(self.has_majority(&placement), "{proposed:?} could not be committed");
         assert!(
             add.is_none_or(|node| self.may_take(node, &placement, remove)),
-            "{wish:?} has an ineligible target node"
+            "{proposed:?} has an ineligible target node"
         );
         let draining = |node: NodeId| self.cluster.draining().contains(&node);
         let replica = remove.map(|node| (node, placement.replicas[&node]));
@@ -190,37 +190,37 @@ impl World {
             MoveReason::Rebalance => !others_dead(),
             MoveReason::Requested => false,
         };
-        assert!(right, "{wish:?} is not justified by its reason");
+        assert!(right, "{proposed:?} is not justified by its reason");
         let expects = self.cluster.shards().epoch;
         let observers = self.cluster.observers.clone();
-        let outcome = apply(&mut self.cluster, &Command::BeginMove { shard, add, remove, why, expects });
-        let Applied::Began { begun } = outcome else { panic!("{wish:?}: {outcome:?}") };
+        let outcome = apply(&mut self.cluster, &ClusterCommand::BeginMove { shard, add, remove, why, expects });
+        let CommandOutcome::MoveStarted { begun } = outcome else { panic!("{proposed:?}: {outcome:?}") };
         if let Some(come) = begun.add {
             let promoted = shard == ShardId::METADATA && observers.get(&come.node) == Some(&come.replica);
             assert!(promoted || self.used.insert(come.replica), "replica id {} was reused", come.replica);
         }
-        assert!(self.has_majority(&begun.outcome(&placement)), "{wish:?} leaves no majority");
+        assert!(self.has_majority(&begun.placement_after(&placement)), "{proposed:?} leaves no majority");
     }
 
     /// Finishes a move if a real group could: the old and new voters both have a live majority, and the new replica is live.
-    fn end(&mut self, under_way: Move) -> bool {
-        let placement = self.cluster.placement(under_way.shard).unwrap().clone();
-        let live = self.live(under_way.shard);
-        let able = under_way.add.is_none_or(|seat| live.contains(&seat.replica))
+    fn end(&mut self, active_move: Move) -> bool {
+        let placement = self.cluster.placement(active_move.shard).unwrap().clone();
+        let live = self.live(active_move.shard);
+        let able = active_move.add.is_none_or(|location| live.contains(&location.replica))
             && self.has_majority(&placement)
-            && self.has_majority(&under_way.outcome(&placement));
+            && self.has_majority(&active_move.placement_after(&placement));
         if able {
-            let outcome = apply(&mut self.cluster, &Command::EndMove { id: under_way.id });
-            assert!(matches!(outcome, Applied::Ended { .. }), "{outcome:?}");
+            let outcome = apply(&mut self.cluster, &ClusterCommand::EndMove { id: active_move.id });
+            assert!(matches!(outcome, CommandOutcome::MoveEnded { .. }), "{outcome:?}");
         }
         able
     }
 
     /// Applies a fault, and reverts it if a group would lose its majority.
-    fn trouble(&mut self, change: impl FnOnce(&mut Self)) {
+    fn inject_fault(&mut self, change: impl FnOnce(&mut Self)) {
         let before = (self.cluster.clone(), self.gone.clone(), self.given_up.clone(), self.used.clone());
         change(self);
-        if !self.is_bearable() {
+        if !self.all_groups_have_quorum() {
             (self.cluster, self.gone, self.given_up, self.used) = before;
         }
     }
@@ -236,11 +236,11 @@ impl World {
     }
 
     /// Applies a command that may be rejected.
-    fn order(&mut self, command: &Command) {
+    fn try_apply(&mut self, command: &ClusterCommand) {
         let before = self.cluster.clone();
-        if let Applied::Refused { .. } = apply(&mut self.cluster, command) {
+        if let CommandOutcome::Refused { .. } = apply(&mut self.cluster, command) {
             assert_eq!(
-                Cluster { applied: before.applied, ..self.cluster.clone() },
+                ClusterState { applied: before.applied, ..self.cluster.clone() },
                 before,
                 "a rejected command must not change the state"
             );
@@ -249,12 +249,12 @@ impl World {
         self.used.extend(new.map(ReplicaId));
     }
 
-    fn take(&mut self, step: Step) {
+    fn apply_step(&mut self, step: Step) {
         self.now += STEP_MS;
         match step {
             Step::Kill(pick) => {
                 let node = self.nth_node(&pick);
-                self.trouble(|world| {
+                self.inject_fault(|world| {
                     world.gone.entry(node).or_insert(world.now);
                 });
             }
@@ -262,27 +262,27 @@ impl World {
                 self.gone.remove(&self.nth_node(&pick));
             }
             Step::Wipe(pick) => {
-                let (node, store) = (self.nth_node(&pick), StoreId(self.next_store));
+                let (node, data_dir) = (self.nth_node(&pick), DataDirId(self.next_store));
                 self.next_store += 1;
-                self.trouble(|world| world.order(&Command::ReplaceStore { node, store }));
+                self.inject_fault(|world| world.try_apply(&ClusterCommand::ReplaceStore { node, store: data_dir }));
             }
             Step::GiveUp(pick) => {
                 let placement = self.groups().swap_remove(pick.index(self.groups().len() - 1));
                 let replica = *placement.replicas.values().nth(pick.index(placement.replicas.len())).unwrap();
-                self.trouble(|world| {
+                self.inject_fault(|world| {
                     world.given_up.insert(replica);
                 });
             }
             Step::Join(in_zone) => {
                 self.next_node += 1;
-                let (node, store) = (NodeId(self.next_node), StoreId(self.next_store));
+                let (node, data_dir) = (NodeId(self.next_node), DataDirId(self.next_store));
                 self.next_store += 1;
                 let (address, zone) = (address(node.0), zone(self.zones, in_zone.into()));
-                self.order(&Command::AddNode { node, store, address, zone });
+                self.try_apply(&ClusterCommand::AddNode { node, store: data_dir, address, zone });
             }
-            Step::Drain(pick) => self.order(&Command::DrainNode { node: self.nth_node(&pick) }),
-            Step::Undrain(pick) => self.order(&Command::UndrainNode { node: self.nth_node(&pick) }),
-            Step::Remove(pick) => self.order(&Command::RemoveNode { node: self.nth_node(&pick) }),
+            Step::Drain(pick) => self.try_apply(&ClusterCommand::DrainNode { node: self.nth_node(&pick) }),
+            Step::Undrain(pick) => self.try_apply(&ClusterCommand::UndrainNode { node: self.nth_node(&pick) }),
+            Step::Remove(pick) => self.try_apply(&ClusterCommand::RemoveNode { node: self.nth_node(&pick) }),
             Step::Grow(pick) => {
                 let shard = ShardId(u32::try_from(pick.index(self.bytes.len())).unwrap());
                 self.bytes.entry(shard).and_modify(|bytes| *bytes = (*bytes * 3).min(BYTES_MAX));
@@ -293,79 +293,79 @@ impl World {
                     self.full.insert(node);
                 }
             }
-            Step::Replication(copies) => self.order(&Command::SetReplication { copies }),
+            Step::Replication(replication_factor) => self.try_apply(&ClusterCommand::SetReplication { copies: replication_factor }),
             Step::Request(shard, add, remove) => {
                 let shard = self.groups()[shard.index(self.groups().len())].shard;
                 let (add, remove) = (Some(self.nth_node(&add)), Some(self.nth_node(&remove)));
                 let (why, expects) = (MoveReason::Requested, self.cluster.shards().epoch);
-                self.trouble(|world| world.order(&Command::BeginMove { shard, add, remove, why, expects }));
+                self.inject_fault(|world| world.try_apply(&ClusterCommand::BeginMove { shard, add, remove, why, expects }));
             }
             Step::Plan => {
-                for wish in self.plan() {
-                    self.begin(wish);
+                for proposed in self.plan() {
+                    self.begin(proposed);
                 }
             }
             Step::End(pick) => {
-                if let Some(under_way) = self.nth_move(&pick) {
-                    self.end(under_way);
+                if let Some(active_move) = self.nth_move(&pick) {
+                    self.end(active_move);
                 }
             }
             Step::Cancel(pick) => {
-                if let Some(under_way) = self.nth_move(&pick) {
-                    self.order(&Command::CancelMove { id: under_way.id });
+                if let Some(active_move) = self.nth_move(&pick) {
+                    self.try_apply(&ClusterCommand::CancelMove { id: active_move.id });
                 }
             }
         }
-        self.look();
+        self.check_invariants();
     }
 
     /// Checks the invariants.
-    fn look(&self) {
+    fn check_invariants(&self) {
         let cluster = &self.cluster;
-        assert!(self.is_bearable(), "a group lost its majority");
+        assert!(self.all_groups_have_quorum(), "a group lost its majority");
         assert!(cluster.moves().len() <= limits::MOVES_MAX);
         assert_eq!(cluster.shards().check(), Ok(()));
         for placement in self.groups() {
             let shard = placement.shard;
             let members = cluster.members().iter();
             let duties =
-                members.filter_map(|(node, member)| Some((*node, *cluster.holds(*node, member.store).get(&shard)?)));
+                members.filter_map(|(node, member)| Some((*node, *cluster.assignments(*node, member.store).get(&shard)?)));
             let runs: BTreeMap<_, _> = duties.map(|(node, duty)| (duty.replica(), node)).collect();
-            let homes = cluster.homes(shard);
+            let homes = cluster.replica_locations(shard);
             assert_eq!(runs, homes, "replica assignments must match replica locations");
-            let wanted = cluster.wanted(shard).unwrap();
+            let wanted = cluster.desired_members(shard).unwrap();
             assert!(wanted.voters.is_disjoint(&wanted.learners) && !wanted.voters.is_empty());
         }
-        let roll = cluster.roll().unwrap();
+        let membership = cluster.membership().unwrap();
         let present = cluster.members().values().filter(|member| member.state != MemberState::Removed);
-        assert_eq!(roll.nodes.len(), present.count(), "every member must have a replica of the metadata group");
+        assert_eq!(membership.nodes.len(), present.count(), "every member must have a replica of the metadata group");
     }
 
     /// Executes planned moves, without further faults, until none are left.
-    fn settle(&mut self) {
+    fn converge(&mut self) {
         for _ in 0..ROUNDS_MAX {
             self.now += GRACE_MS;
-            let under_way: Vec<Move> = self.cluster.moves().values().copied().collect();
-            for under_way in &under_way {
-                if !self.end(*under_way) {
-                    self.order(&Command::CancelMove { id: under_way.id });
+            let active_move: Vec<Move> = self.cluster.moves().values().copied().collect();
+            for active_move in &active_move {
+                if !self.end(*active_move) {
+                    self.try_apply(&ClusterCommand::CancelMove { id: active_move.id });
                 }
-                self.look();
+                self.check_invariants();
             }
-            let wishes = self.plan();
-            if under_way.is_empty() && wishes.is_empty() {
-                self.at_rest();
+            let proposed_moves = self.plan();
+            if active_move.is_empty() && proposed_moves.is_empty() {
+                self.check_converged();
                 return;
             }
-            for wish in wishes {
-                self.begin(wish);
+            for proposed in proposed_moves {
+                self.begin(proposed);
             }
         }
         panic!("the plan does not converge: {:?}", self.plan());
     }
 
     /// Checks the conditions that must hold once the plan has converged.
-    fn at_rest(&self) {
+    fn check_converged(&self) {
         let mut well = true;
         for placement in self.groups() {
             let nodes = || self.cluster.members().keys();
@@ -375,15 +375,15 @@ impl World {
                 assert!(!bad || !spare(Some(*node)), "{} should have moved off node {node}", placement.shard);
                 well &= !bad;
             }
-            let copies = self.cluster.copies() as usize;
+            let replication_factor = self.cluster.replication_factor() as usize;
             if placement.shard != ShardId::METADATA {
                 assert!(
-                    placement.replicas.len() >= copies || !spare(None),
+                    placement.replicas.len() >= replication_factor || !spare(None),
                     "{} has too few replicas although a node is available",
                     placement.shard
                 );
-                assert!(placement.replicas.len() <= copies, "{} has too many replicas", placement.shard);
-                well &= placement.replicas.len() == copies;
+                assert!(placement.replicas.len() <= replication_factor, "{} has too many replicas", placement.shard);
+                well &= placement.replicas.len() == replication_factor;
             }
             well &= !spare(None) || placement.shard != ShardId::METADATA || placement.replicas.len() >= 5;
         }
@@ -412,48 +412,48 @@ proptest! {
     fn random_faults_keep_majorities_never_reuse_replica_ids_and_converge(
         nodes in 1..=7_u64,
         shards in 1..=8_u32,
-        copies in prop_oneof![Just(1_usize), Just(3), Just(5)],
+        replication_factor in prop_oneof![Just(1_usize), Just(3), Just(5)],
         zones: bool,
         steps in proptest::collection::vec(step(), 0..80),
     ) {
-        let mut world = World::new(nodes, shards, copies, zones);
-        world.look();
+        let mut world = ClusterModel::new(nodes, shards, replication_factor, zones);
+        world.check_invariants();
         for step in steps {
-            world.take(step);
+            world.apply_step(step);
         }
-        world.settle();
+        world.converge();
     }
 }
 
 #[test]
 fn a_new_node_takes_its_share_and_a_drained_node_ends_up_empty() {
-    let mut world = World::new(4, 16, 3, false);
-    world.settle();
-    world.take(Step::Join(0));
-    world.settle();
-    let held = |world: &World, node: u64| {
+    let mut world = ClusterModel::new(4, 16, 3, false);
+    world.converge();
+    world.apply_step(Step::Join(0));
+    world.converge();
+    let held = |world: &ClusterModel, node: u64| {
         world.cluster.shards().shards.iter().filter(|placement| placement.replicas.contains_key(&NodeId(node))).count()
     };
     let shares: Vec<usize> = (1..=5).map(|node| held(&world, node)).collect();
     assert!(shares.iter().all(|share| (9..=10).contains(share)), "{shares:?}");
     let node = NodeId(2);
-    world.order(&Command::DrainNode { node });
-    world.settle();
+    world.try_apply(&ClusterCommand::DrainNode { node });
+    world.converge();
     assert_eq!(held(&world, 2), 0);
-    assert!(matches!(apply(&mut world.cluster, &Command::RemoveNode { node }), Applied::NodeChanged { .. }));
+    assert!(matches!(apply(&mut world.cluster, &ClusterCommand::RemoveNode { node }), CommandOutcome::NodeChanged { .. }));
     assert_eq!(world.cluster.metadata().replicas.len(), 4);
 }
 
 #[test]
 fn a_lost_node_is_replaced_only_after_the_grace_period() {
-    let mut world = World::new(4, 8, 3, false);
-    world.settle();
+    let mut world = ClusterModel::new(4, 8, 3, false);
+    world.converge();
     world.gone.insert(NodeId(1), world.now);
     assert!(world.plan().is_empty());
     world.now += GRACE_MS;
-    let wishes = world.plan();
-    assert!(!wishes.is_empty() && wishes.iter().all(|wish| wish.why == MoveReason::Rehome), "{wishes:?}");
-    world.settle();
+    let proposed_moves = world.plan();
+    assert!(!proposed_moves.is_empty() && proposed_moves.iter().all(|proposed| proposed.why == MoveReason::Rehome), "{proposed_moves:?}");
+    world.converge();
     let holds = |placement: &Placement| placement.replicas.contains_key(&NodeId(1));
     assert!(
         !world.groups().iter().any(holds),
@@ -463,15 +463,15 @@ fn a_lost_node_is_replaced_only_after_the_grace_period() {
 
 #[test]
 fn a_dead_replica_is_kept_if_there_is_no_spare_node() {
-    let mut world = World::new(3, 8, 3, false);
+    let mut world = ClusterModel::new(3, 8, 3, false);
     world.gone.insert(NodeId(1), 0);
     world.now = 10 * GRACE_MS;
     assert!(world.plan().is_empty());
     world.gone.clear();
     // Once wiped, the same node can take the new replica.
-    world.order(&Command::ReplaceStore { node: NodeId(1), store: StoreId(77) });
-    let wishes = world.plan();
-    assert!(wishes.iter().any(|wish| wish.add == Some(NodeId(1)) && wish.remove == Some(NodeId(1))), "{wishes:?}");
-    world.settle();
+    world.try_apply(&ClusterCommand::ReplaceStore { node: NodeId(1), store: DataDirId(77) });
+    let proposed_moves = world.plan();
+    assert!(proposed_moves.iter().any(|proposed| proposed.add == Some(NodeId(1)) && proposed.remove == Some(NodeId(1))), "{proposed_moves:?}");
+    world.converge();
     assert!(world.cluster.lost().is_empty() && world.cluster.metadata().replicas.len() == 3);
 }

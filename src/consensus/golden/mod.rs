@@ -41,10 +41,10 @@
 //! membership change is printed as `index@term {voters, from outgoing, learners ..}`.
 
 mod show;
-mod stage;
+mod runner;
 mod tests;
 
-use self::stage::Stage;
+use self::runner::ScriptRunner;
 
 const SEPARATOR: &str = "---";
 const NOTHING: &str = "nothing";
@@ -53,9 +53,9 @@ const NOTHING: &str = "nothing";
 ///
 /// # Panics
 /// Panics with the line number if the script is malformed, and if a replica violates an invariant.
-fn play(script: &str) -> String {
+fn run_script(script: &str) -> String {
     let mut played = Vec::new();
-    let mut stage = Stage::default();
+    let mut stage = ScriptRunner::default();
     let mut output: Option<Vec<String>> = None;
     let mut below = false;
     for (number, line) in (1..).zip(script.lines()) {
@@ -68,8 +68,8 @@ fn play(script: &str) -> String {
             let lines = output.take().unwrap_or_else(|| panic!("line {number}: no command before the separator"));
             played.extend(if lines.is_empty() { vec![NOTHING.to_owned()] } else { lines });
         } else if !line.is_empty() && !line.starts_with('#') {
-            let told = stage.play(line).unwrap_or_else(|why| panic!("line {number}: `{line}`: {why}"));
-            output.get_or_insert_default().extend(told);
+            let result = stage.execute(line).unwrap_or_else(|why| panic!("line {number}: `{line}`: {why}"));
+            output.get_or_insert_default().extend(result);
         }
     }
     assert!(output.is_none(), "the last commands are not followed by `{SEPARATOR}`");

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::super::*;
-use crate::entry::Recovered;
+use crate::entry::RecoveredRaftLog;
 use crate::limits;
 
 /// Looks up the name of a proposal or read by its ticket.
-pub(super) type Names<'a> = &'a dyn Fn(u64) -> String;
+pub(super) type TicketNames<'a> = &'a dyn Fn(u64) -> String;
 
 fn payload(bytes: &Bytes) -> String {
     match std::str::from_utf8(bytes) {
@@ -30,7 +30,7 @@ pub(super) fn members(members: &Members) -> String {
     format!("{{{}}}", if shown.is_empty() { "nobody".to_owned() } else { shown.join(", ") })
 }
 
-fn said(kind: EntryKind, bytes: &Bytes) -> String {
+fn entry_payload(kind: EntryKind, bytes: &Bytes) -> String {
     match kind {
         EntryKind::Normal => payload(bytes),
         EntryKind::JointConfiguration if bytes.is_empty() => "{leave}".to_owned(),
@@ -41,7 +41,7 @@ fn said(kind: EntryKind, bytes: &Bytes) -> String {
 }
 
 fn entries(entries: &[Entry]) -> String {
-    let one = |entry: &Entry| format!("{}@{} {}", entry.index, entry.term, said(entry.kind, &entry.payload));
+    let one = |entry: &Entry| format!("{}@{} {}", entry.index, entry.term, entry_payload(entry.kind, &entry.payload));
     entries.iter().map(one).collect::<Vec<_>>().join(", ")
 }
 
@@ -50,7 +50,7 @@ fn hard_state(state: &HardState) -> String {
     format!("term {}, vote {vote}, commit {}", state.term, state.commit)
 }
 
-pub(super) fn disk(at: ReplicaId, disk: &Recovered) -> String {
+pub(super) fn disk(at: ReplicaId, disk: &RecoveredRaftLog) -> String {
     let mut parts = vec![hard_state(&disk.hard_state)];
     if disk.trimmed != Position::default() {
         parts.push(format!("trimmed {}@{}", disk.trimmed.index, disk.trimmed.term));
@@ -98,11 +98,11 @@ fn round(context: &[u8]) -> String {
     }
 }
 
-pub(super) fn message(message: &Message) -> String {
-    let Message { kind: which, from, to, term, log_term, index, commit, commit_term, reject, reject_hint, .. } =
+pub(super) fn message(message: &RaftMessage) -> String {
+    let RaftMessage { kind: which, from, to, term, log_term, index, commit, commit_term, reject, reject_hint, .. } =
         message;
     let context = if *which == MessageKind::Snapshot { String::new() } else { round(&message.context) };
-    let said = match which {
+    let entry_payload = match which {
         MessageKind::Append if message.entries.is_empty() => format!(" after {index}@{log_term}; commit {commit}"),
         MessageKind::Append => {
             format!(" after {index}@{log_term}: {}; commit {commit}", entries(&message.entries))
@@ -127,7 +127,7 @@ pub(super) fn message(message: &Message) -> String {
             format!(" through {index}@{log_term} {shown}")
         }
     };
-    format!("{from}->{to} {} t{term}{said}{context}", kind(*which))
+    format!("{from}->{to} {} t{term}{entry_payload}{context}", kind(*which))
 }
 
 fn leader(leader: Option<ReplicaId>) -> String {
@@ -151,38 +151,38 @@ pub(super) fn role(role: Role) -> &'static str {
     }
 }
 
-pub(super) fn effect(at: ReplicaId, effect: &Effect, names: Names<'_>) -> String {
+pub(super) fn effect(at: ReplicaId, effect: &Effect, names: TicketNames<'_>) -> String {
     match effect {
         Effect::Persist { truncate_from, entries, hard_state, .. } => {
             format!("{at} persists {}", persist(*truncate_from, entries, hard_state.as_ref()))
         }
         Effect::Send { message: sent, .. } => message(sent),
         Effect::Apply { entries } => {
-            let one = |entry: &Committed| {
+            let one = |entry: &CommittedEntry| {
                 let answers = entry.ticket.map_or(String::new(), |ticket| format!(" (answers {})", names(ticket)));
-                format!("{}@{} {}{answers}", entry.index, entry.term, said(entry.kind, &entry.payload))
+                format!("{}@{} {}{answers}", entry.index, entry.term, entry_payload(entry.kind, &entry.payload))
             };
             format!("{at} applies {}", entries.iter().map(one).collect::<Vec<_>>().join(", "))
         }
         Effect::Refused { ticket, why } => {
             let why = match why {
-                Refusal::NotLeader { leader: known } => format!("not the leader, {}", leader(*known)),
-                Refusal::Busy => "busy".to_owned(),
-                Refusal::Nothing => "already in effect".to_owned(),
-                Refusal::NoVoters => "no voter would remain".to_owned(),
-                Refusal::RemovesLeader => "cannot remove the leader".to_owned(),
-                Refusal::Unfit { id } => format!("invalid change for replica {id}"),
-                Refusal::Size { bytes } => format!("{bytes} bytes"),
+                ProposalError::NotLeader { leader: known } => format!("not the leader, {}", leader(*known)),
+                ProposalError::Busy => "busy".to_owned(),
+                ProposalError::NoChange => "already in effect".to_owned(),
+                ProposalError::NoVoters => "no voter would remain".to_owned(),
+                ProposalError::RemovesLeader => "cannot remove the leader".to_owned(),
+                ProposalError::InvalidReplica { id } => format!("invalid change for replica {id}"),
+                ProposalError::InvalidSize { bytes } => format!("{bytes} bytes"),
             };
             format!("{at} rejects {}: {why}", names(*ticket))
         }
         Effect::Abandoned { ticket } => format!("{at} abandons {}", names(*ticket)),
         Effect::ReadReady { ticket, index } => format!("{at} answers {} at {index}", names(*ticket)),
-        Effect::ReadLost { ticket, why } => {
+        Effect::ReadFailed { ticket, why } => {
             let why = match why {
-                ReadLoss::NotLeader { leader: known } => format!("not the leader, {}", leader(*known)),
-                ReadLoss::Busy => "too many pending reads".to_owned(),
-                ReadLoss::Late => "timed out".to_owned(),
+                ReadIndexError::NotLeader { leader: known } => format!("not the leader, {}", leader(*known)),
+                ReadIndexError::Busy => "too many pending reads".to_owned(),
+                ReadIndexError::Timeout => "timed out".to_owned(),
             };
             format!("{at} fails {}: {why}", names(*ticket))
         }
@@ -194,7 +194,7 @@ pub(super) fn effect(at: ReplicaId, effect: &Effect, names: Names<'_>) -> String
             format!("{at} fetches #{number}: {from} to {through}, at most {bytes_max} bytes")
         }
         Effect::Members { members: now, index } => format!("{at} has the members {} from {index} on", members(now)),
-        Effect::Offered { from, position, members: then } => {
+        Effect::SnapshotOffered { from, position, members: then } => {
             let Position { index, term } = position;
             format!("{at} is offered a snapshot by {from} through {index}@{term} {}", members(then))
         }

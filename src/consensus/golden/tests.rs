@@ -4,22 +4,22 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use super::play;
+use super::run_script;
 
-fn folder() -> PathBuf {
+fn script_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("src/consensus/golden")
 }
 
 #[expect(clippy::disallowed_methods, reason = "UPDATE_GOLDEN is a setting of the test run, not of the library")]
-fn updates() -> bool {
+fn should_update() -> bool {
     std::env::var("UPDATE_GOLDEN").is_ok_and(|value| value == "1")
 }
 
 fn compare(name: &str) {
-    let path = folder().join(name).with_extension("txt");
+    let path = script_dir().join(name).with_extension("txt");
     let script = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    let played = play(&script);
-    if updates() {
+    let played = run_script(&script);
+    if should_update() {
         std::fs::write(&path, played).unwrap();
     } else {
         assert!(
@@ -110,7 +110,7 @@ scripts! {
 
 #[test]
 fn every_script_in_the_directory_has_a_test() {
-    let listed = std::fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path());
+    let listed = std::fs::read_dir(script_dir()).unwrap().map(|entry| entry.unwrap().path());
     let there: BTreeSet<String> = listed
         .filter(|path| path.extension().is_some_and(|extension| extension == "txt"))
         .map(|path| path.file_stem().unwrap().to_str().unwrap().to_owned())
@@ -123,14 +123,14 @@ fn running_a_script_replaces_only_its_output_sections() {
     let script = "# A story.\ngroup 1\n---\nnonsense\nmore of it\n\n# Its end.\nstatus 1\nwire\n---\n";
     let played = "# A story.\ngroup 1\n---\nnothing\n\n# Its end.\nstatus 1\nwire\n---\n\
                   1 is follower in term 0, applied 0, committed 0, persisted 0, last 0\n";
-    assert_eq!(play(script), played);
-    assert_eq!(play(played), played);
+    assert_eq!(run_script(script), played);
+    assert_eq!(run_script(played), played);
 }
 
 #[test]
 #[should_panic(expected = "line 4: `propse 1 a`: unknown command `propse`")]
 fn an_unknown_command_is_reported_with_its_line_number() {
-    play("group 1\n---\n\npropse 1 a\n---\n");
+    run_script("group 1\n---\n\npropse 1 a\n---\n");
 }
 
 #[test]

@@ -8,35 +8,35 @@ use raft::StateRole;
 use raft::eraftpb;
 
 use super::super::changes;
-use super::super::{Change, Committed, Effect, Refusal};
+use super::super::{MembershipChange, CommittedEntry, Effect, ProposalError};
 use super::Replica;
 use crate::entry::Members;
 use crate::id::Index;
 use crate::limits;
 
 impl Replica {
-    pub(super) fn change(&mut self, ticket: u64, change: Change, effects: &mut Vec<Effect>) {
+    pub(super) fn change(&mut self, ticket: u64, change: MembershipChange, effects: &mut Vec<Effect>) {
         match self.append_change(change) {
             Ok(()) => self.await_commit(ticket),
             Err(why) => effects.push(Effect::Refused { ticket, why }),
         }
     }
 
-    fn append_change(&mut self, change: Change) -> Result<(), Refusal> {
-        if !self.takes_proposals() {
-            return Err(Refusal::NotLeader { leader: self.other_leader() });
+    fn append_change(&mut self, change: MembershipChange) -> Result<(), ProposalError> {
+        if !self.accepts_proposals() {
+            return Err(ProposalError::NotLeader { leader: self.other_leader() });
         }
         let raft = &self.raw.raft;
         let is_settled = raft.commit_to_current_term() && !raft.has_pending_conf() && !self.members.is_joint();
         if !is_settled || self.proposals.len() >= limits::PROPOSALS_WAITING_MAX {
-            return Err(Refusal::Busy);
+            return Err(ProposalError::Busy);
         }
         let target = changes::target(&self.members, self.id(), change)?;
         let mut entry = eraftpb::Entry { data: target.encode(), ..Default::default() };
         entry.set_entry_type(eraftpb::EntryType::EntryConfChangeV2);
         let raft = &mut self.raw.raft;
         if !raft.append_entry(&mut [entry]) {
-            return Err(Refusal::Busy);
+            return Err(ProposalError::Busy);
         }
         raft.pending_conf_index = raft.raft_log.last_index();
         raft.bcast_append();
@@ -47,11 +47,11 @@ impl Replica {
     /// immediately; raft-rs would wait for the next heartbeat.
     pub(super) fn applied_through(&mut self, through: Index) {
         assert!(
-            through >= self.applied() && through <= self.given,
+            through >= self.applied() && through <= self.emitted,
             "{}: applied index {through} is not in [{}, {}]",
             self.shard,
             self.applied(),
-            self.given
+            self.emitted
         );
         let last = self.last_index();
         self.raw.advance_apply_to(through.0);
@@ -61,13 +61,13 @@ impl Replica {
     }
 
     /// Switches to the configuration in a committed entry.
-    pub(super) fn enter(&mut self, entry: &Committed, effects: &mut Vec<Effect>) {
+    pub(super) fn enter_configuration(&mut self, entry: &CommittedEntry, effects: &mut Vec<Effect>) {
         if entry.payload.is_empty() {
             // raft-rs returns an error if the configuration is not joint, but no correct leader proposes that.
             let _ = self.raw.apply_conf_change(&eraftpb::ConfChangeV2::default());
         } else {
             let target = Members::decode(&entry.payload).expect("entries are validated before they are appended");
-            self.go_over_to(&target);
+            self.switch_to(&target);
         }
         let members = self.raft_members();
         if members == self.members {
@@ -83,7 +83,7 @@ impl Replica {
 
     /// Applies the difference from the previous membership, which always suffices on a leader. A replica that did not know the previous
     /// membership adopts `target` outright.
-    fn go_over_to(&mut self, target: &Members) {
+    fn switch_to(&mut self, target: &Members) {
         let step = changes::step(&self.members, target);
         let _ = self.raw.apply_conf_change(&step);
         if self.raft_members() != *target {
@@ -101,12 +101,12 @@ impl Replica {
     /// raft-rs would keep leading without counting itself, and panic. The most up-to-date voter is told to campaign immediately.
     fn resign(&mut self) {
         let matched = |id: &u64| self.raw.raft.prs().get(*id).map(|progress| progress.matched);
-        let heir = self.members.voters.iter().map(|id| id.0).max_by_key(matched);
+        let successor = self.members.voters.iter().map(|id| id.0).max_by_key(matched);
         let raft = &mut self.raw.raft;
         // Tell the remaining replicas that the change is committed.
         raft.bcast_append();
-        if let Some(heir) = heir {
-            raft.send_timeout_now(heir);
+        if let Some(successor) = successor {
+            raft.send_timeout_now(successor);
         }
         raft.become_follower(raft.term, raft::INVALID_ID);
     }

@@ -13,7 +13,7 @@
 
 mod members;
 mod offers;
-mod rivals;
+mod tie_break;
 mod start;
 mod status;
 
@@ -24,23 +24,23 @@ use bytes::Bytes;
 use raft::eraftpb;
 use raft::{GetEntriesContext, RaftState, RawNode, StateRole};
 
-use self::start::{Draws, check_recovered, raft_config};
+use self::start::{SplitMix64, check_recovered, raft_config};
 use super::changes;
-use super::guard::Gate;
-use super::log::Log;
-use super::message::{Message, MessageKind, entry_from_raft};
-use super::reads::Reads;
-use super::{Committed, ConsensusError, Effect, Event, ReadLoss, Refusal, Role};
-use crate::entry::{Entry, EntryKind, HardState, Members, Position, Recovered};
+use super::guard::MessageValidator;
+use super::raft_log::RaftLogStorage;
+use super::message::{RaftMessage, MessageKind, entry_from_raft};
+use super::reads::ReadQueue;
+use super::{CommittedEntry, ConsensusError, Effect, Event, ReadIndexError, ProposalError, Role};
+use crate::entry::{Entry, EntryKind, HardState, Members, Position, RecoveredRaftLog};
 use crate::id::{Index, ReplicaId, ShardId, Term};
 use crate::limits;
 use crate::mutant;
 
-pub use self::start::{Knobs, ReplicaOptions, hard_state_behind};
+pub use self::start::{Knobs, ReplicaOptions, hard_state_after_snapshot};
 pub use self::status::{PeerState, PeerStatus, ReplicaStatus};
 
 /// A `Ready` that is waiting for its own write or an earlier one to become durable.
-struct Pending {
+struct PendingReady {
     number: u64,
     /// Whether it has its own write, and so gets a `Persisted` event.
     writes: bool,
@@ -54,7 +54,7 @@ struct Proposal {
     ticket: u64,
 }
 
-struct Fetching {
+struct PendingFetch {
     from: Index,
     context: GetEntriesContext,
     ticks: u32,
@@ -68,33 +68,33 @@ pub struct Replica {
     /// The membership from each index on. The first is that of the newest snapshot.
     configurations: BTreeMap<Index, Members>,
     knobs: Knobs,
-    raw: RawNode<Log>,
-    draws: Draws,
+    raw: RawNode<RaftLogStorage>,
+    rng: SplitMix64,
     /// The randomized election timeout, with the term and role it was generated for. It overrides raft-rs's own unseeded timeout after
     /// every call.
     timeout: (Term, StateRole, usize),
-    told: (Role, Term, Option<ReplicaId>),
-    pending: VecDeque<Pending>,
+    reported_role: (Role, Term, Option<ReplicaId>),
+    pending: VecDeque<PendingReady>,
     durable_term: Term,
     /// The hard state of the last write. `unwritten` is a newer one that waits for the next write.
     written: HardState,
     unwritten: Option<HardState>,
     proposals: BTreeMap<Index, Proposal>,
-    reads: Reads,
-    fetches: BTreeMap<u64, Fetching>,
+    reads: ReadQueue,
+    fetches: BTreeMap<u64, PendingFetch>,
     fetches_begun: u64,
     /// The peers that were active at this leader's last quorum check, and its term. raft-rs resets its own activity flags at each check.
-    heard: (Term, BTreeSet<ReplicaId>),
+    recently_active: (Term, BTreeSet<ReplicaId>),
     /// The ticks since a snapshot was offered to each peer.
     offers: BTreeMap<ReplicaId, u32>,
     /// The last snapshot offer that was reported to the caller.
     offered: Option<(ReplicaId, Position)>,
     /// The last entry emitted for applying.
-    given: Index,
+    emitted: Index,
     /// A `TimeoutNow` from the leader that cannot be handled yet.
-    summons: Option<Message>,
-    /// The remaining ticks during which the pre-vote tie-break in `rivals` applies.
-    rivalry_ticks: usize,
+    deferred_timeout_now: Option<RaftMessage>,
+    /// The remaining ticks during which the pre-vote tie-break in `tie_break` applies.
+    tie_break_ticks: usize,
 }
 
 impl fmt::Debug for Replica {
@@ -108,15 +108,15 @@ impl Replica {
     /// must be as of that index.
     ///
     /// # Errors
-    /// Returns `Options` if the membership is inconsistent, and `Recovered` if the log has gaps or does not cover `applied`.
-    pub fn new(options: ReplicaOptions, recovered: Recovered, applied: Index) -> Result<Self, ConsensusError> {
+    /// Returns `InvalidOptions` if the membership is inconsistent, and `RecoveredRaftLog` if the log has gaps or does not cover `applied`.
+    pub fn new(options: ReplicaOptions, recovered: RecoveredRaftLog, applied: Index) -> Result<Self, ConsensusError> {
         let ReplicaOptions { shard, id, members, boot, incarnation, seed, knobs } = options;
-        members.check().map_err(|why| ConsensusError::Options { shard, why })?;
+        members.check().map_err(|why| ConsensusError::InvalidOptions { shard, why })?;
         let (hard_state, written) = check_recovered(shard, &recovered, applied)?;
         let conf = changes::conf_state(&members);
-        let mut log = Log::new(RaftState::new(hard_state, conf.clone()), recovered.trimmed, recovered.entries);
+        let mut log = RaftLogStorage::new(RaftState::new(hard_state, conf.clone()), recovered.trimmed, recovered.entries);
         let term = log.term_at(applied).expect("the recovered log was validated");
-        log.announce(Position { index: applied, term }, conf);
+        log.set_snapshot(Position { index: applied, term }, conf);
         let config = raft_config(id, applied, knobs);
         // Discard raft-rs's unstructured logging. Role and term changes are reported as effects.
         let logger = slog::Logger::root(slog::Discard, slog::o!());
@@ -128,56 +128,56 @@ impl Replica {
             members,
             knobs,
             raw,
-            draws: Draws::new(seed, shard, id),
+            rng: SplitMix64::new(seed, shard, id),
             timeout: (term, StateRole::Follower, 0),
-            told: (Role::Follower, term, None),
+            reported_role: (Role::Follower, term, None),
             pending: VecDeque::new(),
             durable_term: term,
             written,
             unwritten: None,
             proposals: BTreeMap::new(),
-            reads: Reads::new(id, boot, incarnation),
+            reads: ReadQueue::new(id, boot, incarnation),
             fetches: BTreeMap::new(),
             fetches_begun: 0,
-            heard: (term, BTreeSet::new()),
+            recently_active: (term, BTreeSet::new()),
             offers: BTreeMap::new(),
             offered: None,
-            given: applied,
-            summons: None,
-            rivalry_ticks: 0,
+            emitted: applied,
+            deferred_timeout_now: None,
+            tie_break_ticks: 0,
         };
-        replica.told.0 = replica.role();
-        replica.draw_timeout();
+        replica.reported_role.0 = replica.role();
+        replica.randomize_election_timeout();
         Ok(replica)
     }
 
     /// Handles one event and appends the resulting effects.
     ///
     /// # Errors
-    /// Returns `Foreign` for a rejected message, after which the replica is unchanged and still usable. Returns `FetchedOther` if the
+    /// Returns `InvalidMessage` for a rejected message, after which the replica is unchanged and still usable. Returns `FetchMismatch` if the
     /// entries read from disk differ from those written.
     ///
     /// # Panics
     /// Panics on caller bugs: out-of-order write completions, or indexes that were never emitted.
     pub fn step(&mut self, event: Event, effects: &mut Vec<Effect>) -> Result<(), ConsensusError> {
-        let outcome = self.take(event, effects);
-        self.settle(effects);
+        let outcome = self.handle_event(event, effects);
+        self.drain_ready(effects);
         outcome
     }
 
-    fn take(&mut self, event: Event, effects: &mut Vec<Effect>) -> Result<(), ConsensusError> {
+    fn handle_event(&mut self, event: Event, effects: &mut Vec<Effect>) -> Result<(), ConsensusError> {
         match event {
             Event::Tick => self.tick(effects),
             Event::Receive(message) => return self.receive(message, effects),
             Event::Propose { ticket, payload } => self.propose(ticket, payload, effects),
-            Event::Change { ticket, change } => self.change(ticket, change, effects),
+            Event::MembershipChange { ticket, change } => self.change(ticket, change, effects),
             Event::Persisted { number } => {
                 self.persisted_through(number, effects);
-                return self.follow_summons();
+                return self.retry_timeout_now();
             }
             Event::Applied { through } => {
                 self.applied_through(through);
-                return self.follow_summons();
+                return self.retry_timeout_now();
             }
             Event::Read { ticket } => self.read(ticket, effects),
             Event::Transfer { to } => {
@@ -185,7 +185,7 @@ impl Replica {
                     self.raw.transfer_leader(to.0);
                 }
             }
-            Event::Campaign => self.stand(),
+            Event::Campaign => self.campaign(),
             Event::SnapshotWritten { through } => self.snapshot_written(through),
             Event::Trim { through } => self.trim(through, effects),
             Event::Evict { through } => {
@@ -203,23 +203,23 @@ impl Replica {
     }
 
     fn tick(&mut self, effects: &mut Vec<Effect>) {
-        if self.may_stand() {
-            self.note_who_was_heard();
+        if self.may_campaign() {
+            self.save_active_peers();
             self.raw.tick();
         }
         self.tick_offers();
-        self.rivalry_ticks = self.rivalry_ticks.saturating_sub(1);
+        self.tie_break_ticks = self.tie_break_ticks.saturating_sub(1);
         for ticket in self.reads.tick() {
-            effects.push(Effect::ReadLost { ticket, why: ReadLoss::Late });
+            effects.push(Effect::ReadFailed { ticket, why: ReadIndexError::Timeout });
         }
         let log = self.raw.mut_store();
         self.fetches.retain(|_, fetching| {
             fetching.ticks += 1;
-            let goes_on = fetching.ticks < limits::FETCH_TICKS_MAX;
-            if !goes_on {
+            let keep = fetching.ticks < limits::FETCH_TICKS_MAX;
+            if !keep {
                 log.fetch_ended(fetching.from);
             }
-            goes_on
+            keep
         });
     }
 
@@ -234,26 +234,26 @@ impl Replica {
         alone && self.writes_pending()
     }
 
-    fn may_stand(&self) -> bool {
+    fn may_campaign(&self) -> bool {
         self.role() == Role::Leader || !self.wins_too_early()
     }
 
-    fn receive(&mut self, message: Message, effects: &mut Vec<Effect>) -> Result<(), ConsensusError> {
-        let gate = Gate {
+    fn receive(&mut self, message: RaftMessage, effects: &mut Vec<Effect>) -> Result<(), ConsensusError> {
+        let validator = MessageValidator {
             id: self.id(),
             term: self.term(),
             leader: self.leader(),
             last_index: self.last_index(),
-            leads: self.role() == Role::Leader,
-            votes_unasked: self.role() == Role::Candidate && self.writes_pending(),
+            is_leader: self.role() == Role::Leader,
+            vote_requests_unsent: self.role() == Role::Candidate && self.writes_pending(),
         };
         let (shard, from, kind) = (self.shard, message.from, message.kind);
-        gate.check(&message).map_err(|why| ConsensusError::Foreign { shard, from, kind, why })?;
+        validator.check(&message).map_err(|why| ConsensusError::InvalidMessage { shard, from, kind, why })?;
         match kind {
             MessageKind::Snapshot => return self.receive_offer(message, effects),
-            MessageKind::TimeoutNow => return self.summoned(message),
-            MessageKind::RequestPreVote => return self.asked_for_pre_vote(message),
-            MessageKind::HeartbeatResponse => self.heard_commit(from, message.commit),
+            MessageKind::TimeoutNow => return self.on_timeout_now(message),
+            MessageKind::RequestPreVote => return self.on_pre_vote_request(message),
+            MessageKind::HeartbeatResponse => self.on_peer_commit(from, message.commit),
             MessageKind::Append
             | MessageKind::AppendResponse
             | MessageKind::RequestVote
@@ -268,32 +268,32 @@ impl Replica {
     ///
     /// raft-rs ignores the message while a membership change is unapplied, and the group would accept no proposals until the transfer timed
     /// out. A sole voter also defers it while writes are pending, because it would win before its log is durable.
-    fn summoned(&mut self, message: Message) -> Result<(), ConsensusError> {
-        let summons = message.clone();
+    fn on_timeout_now(&mut self, message: RaftMessage) -> Result<(), ConsensusError> {
+        let deferred_timeout_now = message.clone();
         let too_early = self.wins_too_early();
         if !too_early {
             self.step_raft(message)?;
         }
-        let deaf = self.role() == Role::Follower && self.committed() > self.applied();
-        self.summons = (too_early || deaf).then_some(summons);
+        let has_unapplied = self.role() == Role::Follower && self.committed() > self.applied();
+        self.deferred_timeout_now = (too_early || has_unapplied).then_some(deferred_timeout_now);
         Ok(())
     }
 
     /// Retries a deferred `TimeoutNow` after a write or apply has completed, if its sender is still the leader.
-    fn follow_summons(&mut self) -> Result<(), ConsensusError> {
-        let Some(message) = self.summons.take() else { return Ok(()) };
+    fn retry_timeout_now(&mut self) -> Result<(), ConsensusError> {
+        let Some(message) = self.deferred_timeout_now.take() else { return Ok(()) };
         if message.term != self.term() || self.leader() != Some(message.from) {
             return Ok(());
         }
-        self.summoned(message)
+        self.on_timeout_now(message)
     }
 
-    fn step_raft(&mut self, message: Message) -> Result<(), ConsensusError> {
+    fn step_raft(&mut self, message: RaftMessage) -> Result<(), ConsensusError> {
         let (shard, from, kind) = (self.shard, message.from, message.kind);
         match self.raw.step(message.into_raft()) {
             // `StepPeerNotFound` is a late response from a removed replica.
             Ok(()) | Err(raft::Error::StepPeerNotFound) => Ok(()),
-            Err(_) => Err(ConsensusError::Foreign { shard, from, kind, why: "raft-rs rejected it" }),
+            Err(_) => Err(ConsensusError::InvalidMessage { shard, from, kind, why: "raft-rs rejected it" }),
         }
     }
 
@@ -304,18 +304,18 @@ impl Replica {
     }
 
     /// Returns whether this replica is the leader and is not transferring leadership.
-    fn takes_proposals(&self) -> bool {
+    fn accepts_proposals(&self) -> bool {
         self.role() == Role::Leader && self.raw.raft.lead_transferee.is_none()
     }
 
     fn propose(&mut self, ticket: u64, payload: Bytes, effects: &mut Vec<Effect>) {
         let bytes = payload.len();
         let refusal = if bytes == 0 || bytes > limits::ENTRY_BYTES_MAX {
-            Some(Refusal::Size { bytes })
-        } else if !self.takes_proposals() {
-            Some(Refusal::NotLeader { leader: self.other_leader() })
+            Some(ProposalError::InvalidSize { bytes })
+        } else if !self.accepts_proposals() {
+            Some(ProposalError::NotLeader { leader: self.other_leader() })
         } else if self.proposals.len() >= limits::PROPOSALS_WAITING_MAX || !self.append(payload) {
-            Some(Refusal::Busy)
+            Some(ProposalError::Busy)
         } else {
             None
         };
@@ -359,7 +359,7 @@ impl Replica {
         }
     }
 
-    fn release(&mut self, pending: Pending, effects: &mut Vec<Effect>) {
+    fn release(&mut self, pending: PendingReady, effects: &mut Vec<Effect>) {
         self.durable_term = pending.term;
         send(pending.messages, effects);
         self.raw.on_persist_ready(pending.number);
@@ -367,17 +367,17 @@ impl Replica {
 
     fn read(&mut self, ticket: u64, effects: &mut Vec<Effect>) {
         let why = if self.role() != Role::Leader {
-            ReadLoss::NotLeader { leader: self.other_leader() }
+            ReadIndexError::NotLeader { leader: self.other_leader() }
         } else if self.reads.push(ticket) {
             return;
         } else {
-            ReadLoss::Busy
+            ReadIndexError::Busy
         };
-        effects.push(Effect::ReadLost { ticket, why });
+        effects.push(Effect::ReadFailed { ticket, why });
     }
 
     fn fetched(&mut self, number: u64, entries: Vec<Entry>) -> Result<(), ConsensusError> {
-        let Some(Fetching { from, context, .. }) = self.fetches.remove(&number) else { return Ok(()) };
+        let Some(PendingFetch { from, context, .. }) = self.fetches.remove(&number) else { return Ok(()) };
         let log = self.raw.mut_store();
         log.fetch_ended(from);
         let other = |(at, entry): (usize, &Entry)| {
@@ -386,21 +386,21 @@ impl Replica {
             (entry.index != index || !trimmed_since && log.term_at(index) != Some(entry.term)).then_some(index)
         };
         if let Some(index) = entries.iter().enumerate().find_map(other) {
-            return Err(ConsensusError::FetchedOther { shard: self.shard, index });
+            return Err(ConsensusError::FetchMismatch { shard: self.shard, index });
         }
         if !entries.is_empty() {
-            log.lend(entries);
+            log.set_fetched(entries);
             self.raw.on_entries_fetched(context);
-            self.raw.mut_store().lend(Vec::new());
+            self.raw.mut_store().set_fetched(Vec::new());
         }
         Ok(())
     }
 
     /// Converts all pending raft-rs output into effects.
-    fn settle(&mut self, effects: &mut Vec<Effect>) {
+    fn drain_ready(&mut self, effects: &mut Vec<Effect>) {
         loop {
-            self.draw_timeout();
-            self.tell_role(effects);
+            self.randomize_election_timeout();
+            self.report_role(effects);
             self.begin_reads();
             if !self.raw.has_ready() {
                 break;
@@ -410,30 +410,30 @@ impl Replica {
         self.begin_fetches(effects);
     }
 
-    fn draw_timeout(&mut self) {
+    fn randomize_election_timeout(&mut self) {
         let now = (self.term(), self.raw.raft.state);
         if (self.timeout.0, self.timeout.1) != now || self.timeout.2 == 0 {
-            let spread = self.draws.next() % self.knobs.election_ticks as u64;
+            let spread = self.rng.next() % self.knobs.election_ticks as u64;
             self.timeout = (now.0, now.1, self.knobs.election_ticks + spread as usize);
         }
         self.raw.raft.set_randomized_election_timeout(self.timeout.2);
     }
 
-    fn tell_role(&mut self, effects: &mut Vec<Effect>) {
+    fn report_role(&mut self, effects: &mut Vec<Effect>) {
         let now = (self.role(), self.term(), self.leader());
-        if now == self.told {
+        if now == self.reported_role {
             return;
         }
         let (role, term, leader) = now;
-        let lost = self.told.0 == Role::Leader && (role != Role::Leader || term != self.told.1);
-        self.told = now;
+        let lost = self.reported_role.0 == Role::Leader && (role != Role::Leader || term != self.reported_role.1);
+        self.reported_role = now;
         effects.push(Effect::Role { role, term, leader });
         if lost {
             for proposal in std::mem::take(&mut self.proposals).into_values() {
                 effects.push(Effect::Abandoned { ticket: proposal.ticket });
             }
-            for ticket in self.reads.lose() {
-                effects.push(Effect::ReadLost { ticket, why: ReadLoss::NotLeader { leader: self.other_leader() } });
+            for ticket in self.reads.abort_all() {
+                effects.push(Effect::ReadFailed { ticket, why: ReadIndexError::NotLeader { leader: self.other_leader() } });
             }
         }
     }
@@ -480,7 +480,7 @@ impl Replica {
         let changes = committed.iter().any(|entry| entry.get_entry_type() == eraftpb::EntryType::EntryConfChangeV2);
         let writes = self.write(number, entries, changes, effects);
         self.raw.advance_append_async(ready);
-        let pending = Pending { number, writes, term: self.term(), messages: held };
+        let pending = PendingReady { number, writes, term: self.term(), messages: held };
         if writes || !self.pending.is_empty() {
             self.pending.push_back(pending);
         } else {
@@ -488,7 +488,7 @@ impl Replica {
         }
         self.apply(committed, effects);
         for read in reads {
-            for ticket in self.reads.answered(&read.request_ctx) {
+            for ticket in self.reads.complete_round(&read.request_ctx) {
                 effects.push(Effect::ReadReady { ticket, index: Index(read.index) });
             }
         }
@@ -509,34 +509,34 @@ impl Replica {
         if entries.is_empty() && !voted && !changes {
             return false;
         }
-        let copies: Vec<Entry> = entries.iter().map(entry_from_raft).collect();
+        let to_persist: Vec<Entry> = entries.iter().map(entry_from_raft).collect();
         let truncate_from = self.raw.mut_store().append(entries);
         let mut hard_state = self.unwritten.take();
-        if let (Some(hard_state), Some(first)) = (&mut hard_state, copies.first()) {
+        if let (Some(hard_state), Some(first)) = (&mut hard_state, to_persist.first()) {
             // A torn write may persist the hard state but not the truncation after it. The commit index must then not cover entries that
             // were about to be truncated.
             hard_state.commit = hard_state.commit.min(Index(first.index.0 - 1));
         }
         self.written = hard_state.unwrap_or(self.written);
         let hard_state = hard_state.filter(|_| !mutant!(HardStateDropped));
-        effects.push(Effect::Persist { number, truncate_from, entries: copies, hard_state });
+        effects.push(Effect::Persist { number, truncate_from, entries: to_persist, hard_state });
         true
     }
 
     /// Emits committed entries. A membership change starts a new `Apply`, so the caller knows the membership at any index it snapshots.
     fn apply(&mut self, committed: Vec<eraftpb::Entry>, effects: &mut Vec<Effect>) {
         let Some(last) = committed.last() else { return };
-        self.given = Index(last.index);
+        self.emitted = Index(last.index);
         let mut entries = Vec::with_capacity(committed.len());
         for entry in &committed {
             let Entry { index, term, kind, payload } = entry_from_raft(entry);
             let proposal = self.proposals.remove(&index).filter(|proposal| proposal.term == term);
-            let committed = Committed { index, term, kind, payload, ticket: proposal.map(|proposal| proposal.ticket) };
+            let committed = CommittedEntry { index, term, kind, payload, ticket: proposal.map(|proposal| proposal.ticket) };
             if kind == EntryKind::JointConfiguration {
                 if !entries.is_empty() {
                     effects.push(Effect::Apply { entries: std::mem::take(&mut entries) });
                 }
-                self.enter(&committed, effects);
+                self.enter_configuration(&committed, effects);
             }
             entries.push(committed);
         }
@@ -544,11 +544,11 @@ impl Replica {
     }
 
     fn begin_fetches(&mut self, effects: &mut Vec<Effect>) {
-        for ask in self.raw.mut_store().take_fetch_asks() {
+        for request in self.raw.mut_store().take_fetch_requests() {
             self.fetches_begun += 1;
             let number = self.fetches_begun;
-            self.fetches.insert(number, Fetching { from: ask.from, context: ask.context, ticks: 0 });
-            effects.push(Effect::Fetch { number, from: ask.from, through: ask.through, bytes_max: ask.bytes_max });
+            self.fetches.insert(number, PendingFetch { from: request.from, context: request.context, ticks: 0 });
+            effects.push(Effect::Fetch { number, from: request.from, through: request.through, bytes_max: request.bytes_max });
         }
     }
 }
@@ -561,7 +561,7 @@ fn send(messages: Vec<eraftpb::Message>, effects: &mut Vec<Effect>) {
     for message in messages {
         let to = ReplicaId(message.to);
         // Proposals and reads are never forwarded, because only leaders accept them.
-        let message = Message::from_raft(message).expect("raft-rs sends only supported message kinds");
+        let message = RaftMessage::from_raft(message).expect("raft-rs sends only supported message kinds");
         effects.push(Effect::Send { to, message });
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use raft::{ProgressState, SnapshotStatus};
 
 use super::super::changes;
-use super::super::message::{Message, MessageKind};
+use super::super::message::{RaftMessage, MessageKind};
 use super::super::{ConsensusError, Effect, Role};
 use super::Replica;
 use crate::entry::{HardState, Members, Position};
@@ -25,7 +25,7 @@ impl Replica {
         }
         let members = self.members_at(through).expect("the membership is known after the previous snapshot").clone();
         let position = self.position(through).expect("entries after the previous snapshot are not trimmed");
-        self.raw.mut_store().announce(position, changes::conf_state(&members));
+        self.raw.mut_store().set_snapshot(position, changes::conf_state(&members));
         self.configurations = self.configurations.split_off(&through);
         self.configurations.insert(through, members);
     }
@@ -40,32 +40,32 @@ impl Replica {
     }
 
     /// Handles a validated snapshot offer.
-    pub(super) fn receive_offer(&mut self, offer: Message, effects: &mut Vec<Effect>) -> Result<(), ConsensusError> {
+    pub(super) fn receive_offer(&mut self, offer: RaftMessage, effects: &mut Vec<Effect>) -> Result<(), ConsensusError> {
         if offer.term < self.term() {
             return Ok(());
         }
         let (from, term, position) = (offer.from, offer.term, Position { index: offer.index, term: offer.log_term });
         let members = Members::decode(&offer.context).expect("the offer's membership was validated");
-        let needed = !self.holds(position);
-        let heard = Message { log_term: Term(0), index: Index(0), commit: Index(0), context: Bytes::new(), ..offer };
+        let needed = !self.has_position(position);
+        let substitute = RaftMessage { log_term: Term(0), index: Index(0), commit: Index(0), context: Bytes::new(), ..offer };
         self.step_raft(if needed {
-            Message { kind: MessageKind::Heartbeat, ..heard }
+            RaftMessage { kind: MessageKind::Heartbeat, ..substitute }
         } else if position.index <= self.committed() {
             // raft-rs responds to an append below the commit index with the commit index.
-            Message { kind: MessageKind::Append, ..heard }
+            RaftMessage { kind: MessageKind::Append, ..substitute }
         } else {
             let Position { index, term: log_term } = position;
-            Message { kind: MessageKind::Append, index, log_term, commit: index, ..heard }
+            RaftMessage { kind: MessageKind::Append, index, log_term, commit: index, ..substitute }
         })?;
         let follows = self.term() == term && self.leader() == Some(from);
         if needed && follows && self.offered.replace((from, position)) != Some((from, position)) {
-            effects.push(Effect::Offered { from, position, members });
+            effects.push(Effect::SnapshotOffered { from, position, members });
         }
         Ok(())
     }
 
     /// Returns whether the log contains a committed position, so that no snapshot is needed to reach it.
-    fn holds(&self, position: Position) -> bool {
+    fn has_position(&self, position: Position) -> bool {
         position.index <= self.committed() || self.raw.raft.raft_log.match_term(position.index.0, position.term.0)
     }
 
@@ -75,7 +75,7 @@ impl Replica {
     /// Returns `None` if the replica has reached the position on its own. The snapshot must then not be installed, because the replica may
     /// have acknowledged entries beyond it.
     pub fn install_hard_state(&self, position: Position) -> Option<HardState> {
-        if self.holds(position) {
+        if self.has_position(position) {
             return None;
         }
         let term = self.term().max(position.term);
@@ -84,7 +84,7 @@ impl Replica {
     }
 
     /// Resumes log replication to a peer whose commit index shows that it has reached the offered snapshot.
-    pub(super) fn heard_commit(&mut self, peer: ReplicaId, commit: Index) {
+    pub(super) fn on_peer_commit(&mut self, peer: ReplicaId, commit: Index) {
         let offered = self.raw.raft.prs().get(peer.0).filter(|progress| progress.state == ProgressState::Snapshot);
         if self.role() == Role::Leader && offered.is_some_and(|progress| commit.0 >= progress.pending_snapshot) {
             self.end_offer(peer, SnapshotStatus::Finish);

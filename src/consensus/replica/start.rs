@@ -5,8 +5,8 @@ use raft::eraftpb;
 
 use super::super::ConsensusError;
 use super::super::changes;
-use crate::entry::{EntryKind, HardState, Members, Position, Recovered};
-use crate::id::{Boot, Incarnation, Index, ReplicaId, ShardId, Term};
+use crate::entry::{EntryKind, HardState, Members, Position, RecoveredRaftLog};
+use crate::id::{BootId, Incarnation, Index, ReplicaId, ShardId, Term};
 use crate::limits;
 
 /// Raft tuning parameters. The defaults are the limits of the same names.
@@ -49,7 +49,7 @@ pub struct ReplicaOptions {
     /// from the first change in the log.
     pub members: Members,
     /// The incarnation of the process.
-    pub boot: Boot,
+    pub boot: BootId,
     /// The incarnation of the replica within the process.
     pub incarnation: Incarnation,
     /// The seed for election timeouts.
@@ -59,14 +59,14 @@ pub struct ReplicaOptions {
 
 /// A deterministic random number generator (splitmix64) for election timeouts.
 #[derive(Debug)]
-pub(super) struct Draws(u64);
+pub(super) struct SplitMix64(u64);
 
-impl Draws {
+impl SplitMix64 {
     /// Mixes the shard and replica ids into the seed, so that replicas with the same seed do not campaign in lockstep.
     pub(super) fn new(seed: u64, shard: ShardId, id: ReplicaId) -> Self {
-        let mut draws = Self(seed ^ u64::from(shard.0));
-        draws.0 = draws.next() ^ id.0;
-        draws
+        let mut rng = Self(seed ^ u64::from(shard.0));
+        rng.0 = rng.next() ^ id.0;
+        rng
     }
 
     pub(super) fn next(&mut self) -> u64 {
@@ -105,10 +105,10 @@ pub(super) fn raft_config(id: ReplicaId, applied: Index, knobs: Knobs) -> raft::
 /// Validates a recovered Raft log. Returns the hard state to start with, and the one that is on disk.
 pub(super) fn check_recovered(
     shard: ShardId,
-    recovered: &Recovered,
+    recovered: &RecoveredRaftLog,
     applied: Index,
 ) -> Result<(eraftpb::HardState, HardState), ConsensusError> {
-    let damaged = |index, why| Err(ConsensusError::Recovered { shard, index, why });
+    let damaged = |index, why| Err(ConsensusError::InvalidRecoveredLog { shard, index, why });
     let mut at = recovered.trimmed;
     if (at.index == Index(0)) != (at.term == Term(0)) {
         return damaged(at.index, "the index and term of the trimmed position are inconsistent");
@@ -138,15 +138,15 @@ pub(super) fn check_recovered(
         hard_state.term = at.term.0;
     }
     // The commit index is only a hint. It may lag behind the snapshot, or point past the end of a torn log.
-    let hint = written.commit.max(settled_change(recovered));
+    let hint = written.commit.max(last_committed_change(recovered));
     hard_state.commit = hint.0.clamp(applied.0, at.index.0);
     Ok((hard_state, written))
 }
 
 /// Returns the hard state for continuing after a snapshot that was transferred from another replica and is newer than the whole log.
 /// Returns `None` if the log contains the position or was trimmed past it, in which case nothing may be replaced.
-pub fn hard_state_behind(recovered: &Recovered, snapshot: Position) -> Option<HardState> {
-    let Recovered { hard_state, trimmed, entries } = recovered;
+pub fn hard_state_after_snapshot(recovered: &RecoveredRaftLog, snapshot: Position) -> Option<HardState> {
+    let RecoveredRaftLog { hard_state, trimmed, entries } = recovered;
     let reached = entries.iter().any(|entry| entry.index == snapshot.index && entry.term == snapshot.term);
     if reached || snapshot.index <= trimmed.index {
         return None;
@@ -161,7 +161,7 @@ pub fn hard_state_behind(recovered: &Recovered, snapshot: Position) -> Option<Ha
 /// A leader proposes a change only after applying the previous one, so every change but the last is committed, whatever the commit hint
 /// says. Campaigning with an older membership could produce two leaders in one term, because only the majorities of consecutive
 /// configurations are guaranteed to overlap.
-fn settled_change(recovered: &Recovered) -> Index {
+fn last_committed_change(recovered: &RecoveredRaftLog) -> Index {
     let changes = recovered.entries.iter().rev().filter(|entry| entry.kind == EntryKind::JointConfiguration);
     changes.map(|entry| entry.index).nth(1).unwrap_or_default()
 }

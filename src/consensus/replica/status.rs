@@ -158,7 +158,7 @@ impl Replica {
                 learner: self.members.learners.contains(&id),
                 matched: Index(progress.matched),
                 next: Index(progress.next_idx),
-                active: progress.recent_active || self.heard.0 == self.term() && self.heard.1.contains(&id),
+                active: progress.recent_active || self.recently_active.0 == self.term() && self.recently_active.1.contains(&id),
                 state,
             }
         };
@@ -169,11 +169,11 @@ impl Replica {
 
     /// Saves the set of active peers before a tick that runs the leader's quorum check, which resets raft-rs's activity flags. Otherwise a
     /// caller that polls with the same period would never see an active peer.
-    pub(super) fn note_who_was_heard(&mut self) {
+    pub(super) fn save_active_peers(&mut self) {
         let raft = &self.raw.raft;
         if raft.state == StateRole::Leader && raft.election_elapsed + 1 >= raft.election_timeout() {
-            let heard = raft.prs().iter().filter(|(_, progress)| progress.recent_active);
-            self.heard = (self.term(), heard.map(|(id, _)| ReplicaId(*id)).collect());
+            let active = raft.prs().iter().filter(|(_, progress)| progress.recent_active);
+            self.recently_active = (self.term(), active.map(|(id, _)| ReplicaId(*id)).collect());
         }
     }
 

@@ -4,13 +4,13 @@ use bytes::Bytes;
 use millpond_base::limits::{DOCUMENT_MEMBERS_MAX, DOCUMENT_MEMBERS_SPARE, LINE_BYTES_MAX};
 use millpond_base::record::Text;
 
-use super::{Any, members, sanitized};
+use super::{JsonText, members, sanitized};
 
 /// An object's members in the order they were sent. Null members are omitted.
 #[derive(Debug, Default)]
-pub(crate) struct Document(pub(crate) Vec<(Text, Any)>);
+pub(crate) struct Document(pub(crate) Vec<(Text, JsonText)>);
 
-impl Any {
+impl JsonText {
     pub(crate) fn string(text: Text) -> Self {
         Self { text, is_string: true }
     }
@@ -36,9 +36,9 @@ impl Any {
 }
 
 /// Builds a JSON array or object.
-pub(crate) struct Nested(Vec<u8>);
+pub(crate) struct JsonBuilder(Vec<u8>);
 
-impl Nested {
+impl JsonBuilder {
     pub(crate) fn list() -> Self {
         Self(vec![b'['])
     }
@@ -49,7 +49,7 @@ impl Nested {
 
     /// Appends an array item, or an object member if `name` is given. Content beyond the line size limit is dropped, and the record is
     /// later marked as truncated.
-    pub(crate) fn push(&mut self, name: Option<&Text>, value: Option<&Any>) {
+    pub(crate) fn push(&mut self, name: Option<&Text>, value: Option<&JsonText>) {
         let json = &mut self.0;
         if json.len() > LINE_BYTES_MAX {
             return;
@@ -67,15 +67,15 @@ impl Nested {
             json.push(b':');
         }
         match value {
-            Some(Any { text, is_string: true }) => quote(json, text),
-            Some(Any { text, .. }) => json.extend_from_slice(text.as_bytes()),
+            Some(JsonText { text, is_string: true }) => quote(json, text),
+            Some(JsonText { text, .. }) => json.extend_from_slice(text.as_bytes()),
             None => json.extend_from_slice(b"null"),
         }
     }
 
-    pub(crate) fn finish(mut self) -> Any {
+    pub(crate) fn finish(mut self) -> JsonText {
         self.0.push(if self.0[0] == b'[' { b']' } else { b'}' });
-        Any { text: Text::from_utf8(self.0.into()).expect("built from valid UTF-8"), is_string: false }
+        JsonText { text: Text::from_utf8(self.0.into()).expect("built from valid UTF-8"), is_string: false }
     }
 }
 
@@ -93,7 +93,7 @@ impl Document {
 
     /// Adds a member. Members beyond the limit are dropped, and the record is later marked as truncated.
     #[inline]
-    pub(crate) fn push(&mut self, name: Text, value: Option<Any>) {
+    pub(crate) fn push(&mut self, name: Text, value: Option<JsonText>) {
         if let Some(value) = value
             && self.0.len() < DOCUMENT_MEMBERS_MAX + DOCUMENT_MEMBERS_SPARE
         {
@@ -106,7 +106,7 @@ impl Document {
     }
 
     /// Removes and returns a member.
-    pub(crate) fn take(&mut self, wanted: &str) -> Option<Any> {
+    pub(crate) fn take(&mut self, wanted: &str) -> Option<JsonText> {
         Some(self.0.remove(self.position(wanted)?).1)
     }
 
@@ -116,7 +116,7 @@ impl Document {
 
     /// Serializes the object as compact JSON.
     pub(crate) fn to_json(&self) -> Text {
-        let mut whole = Nested::object();
+        let mut whole = JsonBuilder::object();
         self.0.iter().for_each(|(name, value)| whole.push(Some(name), Some(value)));
         whole.finish().text
     }

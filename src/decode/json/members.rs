@@ -6,10 +6,10 @@ use millpond_base::record::Text;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::{Any, AnyText, Document, within};
+use super::{JsonText, JsonTextSeed, Document, text_in_body};
 
 /// Very common member names. A static string is cheaper than a reference-counted slice of the body.
-const USUAL_NAMES: [&str; 14] = [
+const COMMON_NAMES: [&str; 14] = [
     "@timestamp",
     "event",
     "fields",
@@ -48,12 +48,12 @@ fn plain_length(bytes: &[u8]) -> usize {
 }
 
 /// The unparsed rest of a body.
-struct Cursor<'b> {
+struct MemberParser<'b> {
     body: &'b Bytes,
     rest: &'b str,
 }
 
-impl<'b> Cursor<'b> {
+impl<'b> MemberParser<'b> {
     /// Consumes a punctuation character and the whitespace around it.
     #[inline]
     fn eat(&mut self, sign: char) -> Option<()> {
@@ -98,17 +98,17 @@ impl<'b> Cursor<'b> {
 
     fn member(&mut self, document: &mut Document) -> Option<()> {
         let name = match self.plain() {
-            Some(name) => match USUAL_NAMES.iter().find(|usual| **usual == name) {
+            Some(name) => match COMMON_NAMES.iter().find(|usual| **usual == name) {
                 Some(usual) => Text::from_static(usual),
-                None => within(self.body, name),
+                None => text_in_body(self.body, name),
             },
             None => self.escaped()?,
         };
         self.eat(':')?;
         let value = match self.plain() {
-            Some(text) => Some(Any::string(within(self.body, text))),
-            None if self.rest.starts_with('"') => Some(Any::string(self.escaped()?)),
-            None => AnyText { body: self.body, depth: 1 }.of::<serde_json::Error>(self.parsed::<&RawValue>()?).ok()?,
+            Some(text) => Some(JsonText::string(text_in_body(self.body, text))),
+            None if self.rest.starts_with('"') => Some(JsonText::string(self.escaped()?)),
+            None => JsonTextSeed { body: self.body, depth: 1 }.of::<serde_json::Error>(self.parsed::<&RawValue>()?).ok()?,
         };
         document.push(name, value);
         Some(())
@@ -117,7 +117,7 @@ impl<'b> Cursor<'b> {
 
 /// Parses the object at the start of `json`, which must be a slice of `body`. Also returns the remaining text, without leading whitespace.
 pub(crate) fn read<'b>(body: &'b Bytes, json: &'b str) -> Option<(Document, &'b str)> {
-    let (mut cursor, mut document) = (Cursor { body, rest: json }, Document(Vec::with_capacity(8)));
+    let (mut cursor, mut document) = (MemberParser { body, rest: json }, Document(Vec::with_capacity(8)));
     cursor.eat('{')?;
     let mut more = !cursor.rest.starts_with('}');
     while more {
@@ -152,7 +152,7 @@ mod tests {
         fn valid_and_corrupted_objects_parse_like_serde_json(mut json in object(), at in 0..200_usize, stray in r#"["\\,:{}\x0c\x1f x]?"#) {
             json.insert_str(json.floor_char_boundary(at), &stray);
             let body = Text::from(json.as_str());
-            let value = |Any { text, is_string }| if is_string { text.as_str().into() } else { serde_json::from_str(text.as_str()).unwrap() };
+            let value = |JsonText { text, is_string }| if is_string { text.as_str().into() } else { serde_json::from_str(text.as_str()).unwrap() };
             let ours = read(body.buffer(), body.as_str()).filter(|(_, rest)| rest.is_empty());
             let ours = ours.map(|(document, _)| document.0.into_iter().map(|(name, any)| (name.as_str().to_owned(), value(any))).collect());
             prop_assert_eq!(ours, serde_json::from_str::<BTreeMap<String, Value>>(&json).ok());

@@ -14,20 +14,20 @@ use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
-pub(crate) use self::document::{Document, Nested};
+pub(crate) use self::document::{Document, JsonBuilder};
 pub(crate) use self::sanitize::{quote_non_finite, sanitized};
 use millpond_base::limits::JSON_DEPTH_MAX;
 use millpond_base::record::Text;
 
 /// Deserializes a string, borrowing from the body if it has no escapes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct TextIn<'a> {
+pub(crate) struct BorrowedTextSeed<'a> {
     pub(crate) body: &'a Bytes,
     /// The description used in a type mismatch error.
     pub(crate) expected: &'static str,
 }
 
-impl<'de> DeserializeSeed<'de> for TextIn<'_> {
+impl<'de> DeserializeSeed<'de> for BorrowedTextSeed<'_> {
     type Value = Text;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Text, D::Error> {
@@ -35,7 +35,7 @@ impl<'de> DeserializeSeed<'de> for TextIn<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for TextIn<'_> {
+impl<'de> Visitor<'de> for BorrowedTextSeed<'_> {
     type Value = Text;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -43,7 +43,7 @@ impl<'de> Visitor<'de> for TextIn<'_> {
     }
 
     fn visit_borrowed_str<E: Error>(self, text: &'de str) -> Result<Text, E> {
-        Ok(within(self.body, text))
+        Ok(text_in_body(self.body, text))
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Text, E> {
@@ -52,7 +52,7 @@ impl<'de> Visitor<'de> for TextIn<'_> {
 }
 
 /// Converts a string borrowed from `body` into a [`Text`] that shares its buffer.
-pub(crate) fn within(body: &Bytes, text: &str) -> Text {
+pub(crate) fn text_in_body(body: &Bytes, text: &str) -> Text {
     // An empty string may not point into the body.
     if text.is_empty() { Text::default() } else { Text::within(body, text) }
 }
@@ -63,11 +63,11 @@ fn too_deep<E: Error>() -> E {
 
 /// Skips a value of any type. `depth` is the current nesting depth.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Skip {
+pub(crate) struct SkipValue {
     pub(crate) depth: usize,
 }
 
-impl<'de> DeserializeSeed<'de> for Skip {
+impl<'de> DeserializeSeed<'de> for SkipValue {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
@@ -75,7 +75,7 @@ impl<'de> DeserializeSeed<'de> for Skip {
     }
 }
 
-impl<'de> Visitor<'de> for Skip {
+impl<'de> Visitor<'de> for SkipValue {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -129,7 +129,7 @@ impl<'de> Visitor<'de> for Skip {
 
 /// A JSON value in text form.
 #[derive(Clone, Debug)]
-pub(crate) struct Any {
+pub(crate) struct JsonText {
     pub(crate) text: Text,
     /// True for a JSON string, whose `text` is unquoted. Otherwise `text` is JSON source.
     pub(crate) is_string: bool,
@@ -138,22 +138,22 @@ pub(crate) struct Any {
 /// Deserializes any value as text: a string is unquoted, null becomes `None`, and anything else keeps its source without whitespace.
 /// Numbers keep every digit.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct AnyText<'a> {
+pub(crate) struct JsonTextSeed<'a> {
     pub(crate) body: &'a Bytes,
     pub(crate) depth: usize,
 }
 
-impl<'de> DeserializeSeed<'de> for AnyText<'_> {
-    type Value = Option<Any>;
+impl<'de> DeserializeSeed<'de> for JsonTextSeed<'_> {
+    type Value = Option<JsonText>;
 
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Option<Any>, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Option<JsonText>, D::Error> {
         self.of(<&RawValue>::deserialize(deserializer)?)
     }
 }
 
-impl AnyText<'_> {
+impl JsonTextSeed<'_> {
     /// Converts a raw value, which must be a slice of the body.
-    pub(crate) fn of<E: Error>(self, value: &RawValue) -> Result<Option<Any>, E> {
+    pub(crate) fn of<E: Error>(self, value: &RawValue) -> Result<Option<JsonText>, E> {
         let written = value.get();
         let text = match written.as_bytes()[0] {
             b'n' => return Ok(None),
@@ -162,10 +162,10 @@ impl AnyText<'_> {
             _ => Cow::Borrowed(written),
         };
         let text = match text {
-            Cow::Borrowed(text) => within(self.body, text),
+            Cow::Borrowed(text) => text_in_body(self.body, text),
             Cow::Owned(text) => text.into(),
         };
-        Ok(Some(Any { text, is_string: written.starts_with('"') }))
+        Ok(Some(JsonText { text, is_string: written.starts_with('"') }))
     }
 }
 

@@ -8,12 +8,12 @@ use millpond_base::limits::{
     DOCUMENT_MEMBERS_MAX, LABEL_NAME_BYTES_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX,
 };
 use millpond_base::record::Text;
-use millpond_base::time::{Moment, Time};
+use millpond_base::time::{TimeContext, ParsedTime};
 
 use super::time::{any_time_of_value, time_of_value};
 use super::{Pairs, RawRecord};
 use crate::encoding;
-use crate::json::{Any, Document};
+use crate::json::{JsonText, Document};
 
 /// The limits on the number and size of a document's fields. They leave space for fields added by the protocol and by normalization.
 const FIELDS_MAX: usize = METADATA_FIELDS_MAX - 8;
@@ -21,7 +21,7 @@ const BYTES_MAX: usize = METADATA_BYTES_MAX - (4 << 10);
 
 /// The role that a member's name suggests, with a rank. The lowest rank wins, and the first member breaks ties.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(crate) enum MemberRole {
     Time(u8),
     Text(u8),
     Other,
@@ -30,7 +30,7 @@ pub(crate) enum Role {
 /// Names with this rank or higher often mean something other than the record's timestamp.
 const VAGUE_TIME: u8 = 2;
 
-pub(crate) fn role(name: &[u8]) -> Role {
+pub(crate) fn role(name: &[u8]) -> MemberRole {
     let mut lower = [0; 20];
     let name = match lower.get_mut(..name.len()) {
         Some(lower) if name.iter().any(u8::is_ascii_uppercase) => {
@@ -41,7 +41,7 @@ pub(crate) fn role(name: &[u8]) -> Role {
         Some(_) | None => name,
     };
     match name {
-        b"@timestamp" => Role::Time(0),
+        b"@timestamp" => MemberRole::Time(0),
         b"ts"
         | b"timestamp"
         | b"time"
@@ -54,44 +54,44 @@ pub(crate) fn role(name: &[u8]) -> Role {
         | b"eventtime"
         | b"timecreated"
         | b"timegenerated"
-        | b"__realtime_timestamp" => Role::Time(1),
-        b"t" | b"date" | b"instant" | b"created" | b"time_local" | b"time_iso8601" => Role::Time(VAGUE_TIME),
-        b"message" | b"msg" | b"_msg" | b"@m" | b"renderedmessage" => Role::Text(0),
-        b"line" | b"log" | b"text" | b"short_message" => Role::Text(1),
-        b"body" | b"event" => Role::Text(2),
-        _ => Role::Other,
+        | b"__realtime_timestamp" => MemberRole::Time(1),
+        b"t" | b"date" | b"instant" | b"created" | b"time_local" | b"time_iso8601" => MemberRole::Time(VAGUE_TIME),
+        b"message" | b"msg" | b"_msg" | b"@m" | b"renderedmessage" => MemberRole::Text(0),
+        b"line" | b"log" | b"text" | b"short_message" => MemberRole::Text(1),
+        b"body" | b"event" => MemberRole::Text(2),
+        _ => MemberRole::Other,
     }
 }
 
 /// The positions of a document's message and timestamp members.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Layout {
+pub(crate) struct DocumentLayout {
     pub(crate) text_at: Option<usize>,
     /// `None` if the timestamp member is kept as a field.
     pub(crate) time_at: Option<usize>,
-    pub(crate) time: Time,
+    pub(crate) time: ParsedTime,
 }
 
-impl Layout {
-    pub(crate) fn of(document: &Document, moment: &Moment) -> Self {
+impl DocumentLayout {
+    pub(crate) fn of(document: &Document, time_context: &TimeContext) -> Self {
         let (mut layout, mut time_rank, mut text_rank) = (Self::default(), u8::MAX, (true, u8::MAX));
         for (at, (name, value)) in document.0.iter().enumerate() {
             match role(name.as_bytes()) {
-                Role::Time(rank) if rank < time_rank => {
-                    let time = time_of_value(value.text.as_str(), moment);
+                MemberRole::Time(rank) if rank < time_rank => {
+                    let time = time_of_value(value.text.as_str(), time_context);
                     // A small number named `time` is a duration, not an invalid timestamp.
-                    let is_duration = || time == Time::Absent && name.as_bytes().eq_ignore_ascii_case(b"time");
+                    let is_duration = || time == ParsedTime::Absent && name.as_bytes().eq_ignore_ascii_case(b"time");
                     if time.is_readable() {
                         (layout.time, layout.time_at, time_rank) = (time, Some(at), rank);
                     } else if rank < VAGUE_TIME && layout.time_at.is_none() && !is_duration() {
-                        layout.time = Time::Invalid;
+                        layout.time = ParsedTime::Invalid;
                     }
                 }
                 // A member named like a message is used whatever its type. An empty one is used only if there is no other.
-                Role::Text(rank) if (rank == 0 || value.is_string) && (value.text.is_empty(), rank) < text_rank => {
+                MemberRole::Text(rank) if (rank == 0 || value.is_string) && (value.text.is_empty(), rank) < text_rank => {
                     (layout.text_at, text_rank) = (Some(at), (value.text.is_empty(), rank));
                 }
-                Role::Time(_) | Role::Text(_) | Role::Other => {}
+                MemberRole::Time(_) | MemberRole::Text(_) | MemberRole::Other => {}
             }
         }
         // Keep an ambiguous date as a field, in case its day/month order is never determined.
@@ -100,18 +100,18 @@ impl Layout {
     }
 
     /// Falls back to an explicit timestamp, even an implausible one.
-    fn or_explicit_time(self, document: &Document, moment: &Moment) -> Self {
-        let explicit = |(at, (name, value)): (usize, &(Text, Any))| {
-            let is_explicit = matches!(role(name.as_bytes()), Role::Time(..VAGUE_TIME)) && name.as_bytes() != b"time";
-            let nanos = is_explicit.then(|| any_time_of_value(value.text.as_str(), moment).nanos())??;
-            Some(Self { time: Time::At(nanos), time_at: Some(at), ..self })
+    fn or_explicit_time(self, document: &Document, time_context: &TimeContext) -> Self {
+        let explicit = |(at, (name, value)): (usize, &(Text, JsonText))| {
+            let is_explicit = matches!(role(name.as_bytes()), MemberRole::Time(..VAGUE_TIME)) && name.as_bytes() != b"time";
+            let nanos = is_explicit.then(|| any_time_of_value(value.text.as_str(), time_context).nanos())??;
+            Some(Self { time: ParsedTime::At(nanos), time_at: Some(at), ..self })
         };
         if self.time.is_readable() { self } else { document.0.iter().enumerate().find_map(explicit).unwrap_or(self) }
     }
 }
 
 /// Adds a field. An object is flattened into its members if they fit, leaving space for `later` more fields.
-fn flatten(fields: &mut Pairs, name: Text, value: Any, later: usize) {
+fn flatten(fields: &mut Pairs, name: Text, value: JsonText, later: usize) {
     let fits = |inner: &Document| {
         let named = inner.0.iter().all(|(member, _)| name.len() + member.len() < LABEL_NAME_BYTES_MAX);
         named && !inner.0.is_empty() && fields.len() + inner.0.len() + later <= FIELDS_MAX
@@ -135,22 +135,22 @@ pub(crate) fn flatten_into(document: Document, fields: &mut Pairs) {
 impl RawRecord {
     /// Converts a document into a record. `time` is a timestamp supplied by the protocol; if it is set, the document's own timestamp stays
     /// a field.
-    pub(crate) fn of_document(document: Document, time: Option<i64>, moment: &Moment) -> Self {
-        let layout = Layout::of(&document, moment);
-        let layout = time.map_or(layout, |nanos| Layout { time: Time::At(nanos), time_at: None, ..layout });
+    pub(crate) fn of_document(document: Document, time: Option<i64>, time_context: &TimeContext) -> Self {
+        let layout = DocumentLayout::of(&document, time_context);
+        let layout = time.map_or(layout, |nanos| DocumentLayout { time: ParsedTime::At(nanos), time_at: None, ..layout });
         Self::of_layout(document, layout, None)
     }
 
     /// Converts a document into a record, using the member `name` as the line.
     pub(crate) fn of_member(document: Document, name: &str, time: Option<i64>) -> Self {
-        let layout = Layout { text_at: document.position(name), time_at: None, time: time.into() };
+        let layout = DocumentLayout { text_at: document.position(name), time_at: None, time: time.into() };
         Self::of_layout(document, layout, None)
     }
 
     /// Converts a document sent to `/api/v1/records`. That API guarantees to keep explicit timestamps, store nested objects as JSON fields,
     /// and reject records with too many fields. Flattened members are therefore only added as extra fields, and only if they fit.
-    pub(crate) fn of_explicit(document: Document, layout: Layout, source: &Bytes, moment: &Moment) -> Self {
-        let layout @ Layout { text_at, time_at, time } = layout.or_explicit_time(&document, moment);
+    pub(crate) fn of_explicit(document: Document, layout: DocumentLayout, source: &Bytes, time_context: &TimeContext) -> Self {
+        let layout @ DocumentLayout { text_at, time_at, time } = layout.or_explicit_time(&document, time_context);
         if text_at.is_none() {
             return Self::of_layout(document, layout, Some(source));
         }
@@ -167,11 +167,11 @@ impl RawRecord {
             }
         }
         let all = || record.fields.iter().chain(&inner);
-        let has_room = || {
+        let fits_limits = || {
             all().count() <= FIELDS_MAX
                 && all().map(|(name, value)| name.len() + value.len()).sum::<usize>() <= BYTES_MAX
         };
-        if !inner.is_empty() && has_room() {
+        if !inner.is_empty() && fits_limits() {
             inner.retain(|field| !record.fields.contains(field));
             // Insert them first, so that the sender's own fields win name collisions.
             record.fields.splice(..0, inner);
@@ -180,8 +180,8 @@ impl RawRecord {
     }
 
     /// Converts a document into a record using `layout`. `source` is the original JSON text, if there is one.
-    pub(crate) fn of_layout(mut document: Document, layout: Layout, source: Option<&Bytes>) -> Self {
-        let Layout { text_at, time_at, time } = layout;
+    pub(crate) fn of_layout(mut document: Document, layout: DocumentLayout, source: Option<&Bytes>) -> Self {
+        let DocumentLayout { text_at, time_at, time } = layout;
         let (mut record, members) = (Self { time, ..Self::default() }, &document.0);
         let others = || members.iter().enumerate().filter(|(at, _)| Some(*at) != text_at).map(|(_, member)| member);
         let fits = members.len() <= FIELDS_MAX
@@ -192,7 +192,7 @@ impl RawRecord {
             record.text = source.map_or_else(|| document.to_json(), trimmed);
             let is_complete = source.is_some() || members.len() <= DOCUMENT_MEMBERS_MAX;
             if is_complete && (text_at.is_none() || record.text.len() <= LINE_BYTES_MAX) {
-                flatten_into(document, &mut record.in_text);
+                flatten_into(document, &mut record.embedded_fields);
                 return record;
             }
         }

@@ -6,7 +6,7 @@
 
 use millpond_base::record::Text;
 
-use super::{RawRecord, fits_a_label, is_named};
+use super::{RawRecord, is_valid_label_value, is_named};
 
 // In order: Fluent Bit and Fluentd, Vector, Filebeat, OpenTelemetry, Datadog.
 const NAMESPACE: [&str; 5] = [
@@ -24,13 +24,13 @@ const NODE: [&str; 5] =
 const PATH: [&str; 5] = ["full_tag", "log.file.path", "file", "filename", "source"];
 
 /// Returns true if a field with this name may hold pod metadata.
-pub(super) fn is_clue(name: &[u8]) -> bool {
+pub(super) fn may_describe_pod(name: &[u8]) -> bool {
     matches!(name, [b'k', b'u', b'b', b'e', ..] | [b'k', b'8', b's', ..] | b"pod")
         || PATH.iter().any(|path| path.as_bytes() == name)
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Pod {
+pub(super) struct PodMetadata {
     namespace: Option<Text>,
     pub(super) name: Option<Text>,
     pub(super) container: Option<Text>,
@@ -59,12 +59,12 @@ pub(crate) fn stable_tag<'t>(tag: &'t str, container_id: Option<&str>) -> &'t st
     id.map_or(tag, |at| tag[..at].trim_end_matches(separators))
 }
 
-impl Pod {
+impl PodMetadata {
     pub(super) fn of_fields(record: &RawRecord) -> Option<Self> {
         // Applications can log these names too, so precedence matters: resource labels first, then the names in list order. Among equal
         // names the last wins, because agents append their metadata after the application's.
         let candidates: Vec<_> =
-            record.members().filter(|(name, value)| name.as_bytes().starts_with(b"k") && fits_a_label(value)).collect();
+            record.members().filter(|(name, value)| name.as_bytes().starts_with(b"k") && is_valid_label_value(value)).collect();
         let find = |known: &[&str]| {
             let of_label = record.labels.iter().find(|(name, _)| known.iter().any(|known| is_named(name, known)));
             let of_field =

@@ -3,8 +3,8 @@
 use millpond_base::limits::LABELS_MAX;
 use millpond_base::record::Text;
 
-use super::kubernetes::{self, Pod};
-use super::{Normalizer, RawRecord, fits_a_label};
+use super::kubernetes::{self, PodMetadata};
+use super::{Normalizer, RawRecord, is_valid_label_value};
 
 /// The label that names a record's service.
 pub(crate) const SERVICE_NAME: &str = "service_name";
@@ -44,16 +44,16 @@ const CONTAINER_RANK: usize = 6;
 
 /// Label candidates found in a single pass over a record's fields.
 #[derive(Default)]
-struct Clues {
+struct LabelHints {
     /// The lowest index in `SERVICE_FIELDS` that is present.
     service_rank: Option<usize>,
     has_host: bool,
-    may_be_of_a_pod: bool,
+    may_have_pod_metadata: bool,
 }
 
-impl Clues {
+impl LabelHints {
     fn of(record: &RawRecord) -> Self {
-        let mut clues = Self::default();
+        let mut hints = Self::default();
         for (name, value) in record.members() {
             let rank = match name.as_bytes() {
                 b"service_name" => 0,
@@ -64,26 +64,26 @@ impl Clues {
                 b"app_name" => 5,
                 b"container_name" => CONTAINER_RANK,
                 b"host" | b"host.name" | b"host_name" | b"host.hostname" => {
-                    clues.has_host = true;
+                    hints.has_host = true;
                     continue;
                 }
                 other => {
-                    clues.may_be_of_a_pod |= kubernetes::is_clue(other);
+                    hints.may_have_pod_metadata |= kubernetes::may_describe_pod(other);
                     continue;
                 }
             };
-            if is_name(value) && clues.service_rank.is_none_or(|best| rank < best) {
-                clues.service_rank = Some(rank);
+            if is_name(value) && hints.service_rank.is_none_or(|best| rank < best) {
+                hints.service_rank = Some(rank);
             }
         }
-        clues.may_be_of_a_pod |= record.labels.iter().any(|(name, _)| kubernetes::is_clue(name.as_bytes()));
-        clues
+        hints.may_have_pod_metadata |= record.labels.iter().any(|(name, _)| kubernetes::may_describe_pod(name.as_bytes()));
+        hints
     }
 }
 
 /// Returns true if a value is usable as a name. An array or an unflattened object is not.
 fn is_name(value: &Text) -> bool {
-    fits_a_label(value) && !matches!(value.as_bytes(), [b'{', .., b'}'] | [b'[', b'"' | b'{', .., b']'])
+    is_valid_label_value(value) && !matches!(value.as_bytes(), [b'{', .., b'}'] | [b'[', b'"' | b'{', .., b']'])
 }
 
 fn is_word(value: &Text) -> bool {
@@ -103,7 +103,7 @@ fn is_generated(host: &str) -> bool {
 impl RawRecord {
     /// Adds a label unless it already exists or the value is invalid. Returns true if it was added.
     pub(super) fn add_label(&mut self, name: &'static str, value: &Text) -> bool {
-        let fits = !self.has_label(name) && fits_a_label(value);
+        let fits = !self.has_label(name) && is_valid_label_value(value);
         if fits {
             self.labels.push((Text::from_static(name), value.clone()));
         }
@@ -120,7 +120,7 @@ impl RawRecord {
         }
     }
 
-    fn name_host(&mut self, pod: Option<&Pod>) {
+    fn add_host_label(&mut self, pod: Option<&PodMetadata>) {
         self.move_to_labels(HOST);
         let is_stable =
             |host: &&Text| !is_generated(host.as_str()) && pod.is_none_or(|pod| pod.name.as_ref() != Some(*host));
@@ -142,15 +142,15 @@ impl RawRecord {
 
 impl Normalizer {
     pub(super) fn decide_labels(&self, record: &mut RawRecord) {
-        let (clues, labels_max) = (Clues::of(record), record.labels.len().max(LABELS_MAX));
-        let pod = clues.may_be_of_a_pod.then(|| Pod::of_fields(record)).flatten();
-        let pod = pod.or_else(|| Pod::of_path(self.source.path.as_ref()?));
-        let service = self.service(record, clues.service_rank, pod.as_ref());
-        if self.source.is_file && record.in_text.is_empty() {
+        let (hints, labels_max) = (LabelHints::of(record), record.labels.len().max(LABELS_MAX));
+        let pod = hints.may_have_pod_metadata.then(|| PodMetadata::of_fields(record)).flatten();
+        let pod = pod.or_else(|| PodMetadata::of_path(self.source.path.as_ref()?));
+        let service = self.service(record, hints.service_rank, pod.as_ref());
+        if self.source.is_file && record.embedded_fields.is_empty() {
             record.move_to_labels("level");
         }
-        if clues.has_host {
-            record.name_host(pod.as_ref());
+        if hints.has_host {
+            record.add_host_label(pod.as_ref());
         }
         if let Some(host) = &self.source.host {
             record.add_label(HOST, host);
@@ -170,11 +170,11 @@ impl Normalizer {
                 record.labels.push((name.clone(), value));
             }
         }
-        record.service = service.filter(fits_a_label);
+        record.service = service.filter(is_valid_label_value);
     }
 
     /// Returns the record's service, or `None` if one of its labels should provide it.
-    fn service(&self, record: &mut RawRecord, rank: Option<usize>, pod: Option<&Pod>) -> Option<Text> {
+    fn service(&self, record: &mut RawRecord, rank: Option<usize>, pod: Option<&PodMetadata>) -> Option<Text> {
         let container = pod.and_then(|pod| pod.container.clone());
         if container.is_some() {
             let is_placeholder = |value: &Text| value.as_bytes().starts_with(UNKNOWN_SERVICE.as_bytes());

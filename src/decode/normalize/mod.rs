@@ -24,7 +24,7 @@ mod repair;
 mod tests;
 mod time;
 
-pub(crate) use self::document::{Layout, Role, flatten_into, role};
+pub(crate) use self::document::{DocumentLayout, MemberRole, flatten_into, role};
 pub(crate) use self::kubernetes::stable_tag;
 pub use self::labels::SERVICE_LABELS;
 pub(crate) use self::labels::{SERVICE_NAME, service_of_labels};
@@ -37,7 +37,7 @@ pub(crate) use self::time::{in_likely_unit, time_of_value};
 use millpond_base::label::label_name;
 use millpond_base::limits::{LABEL_VALUE_BYTES_MAX, LABELS_MAX};
 use millpond_base::record::{Record, Text};
-use millpond_base::time::{DateOrder, Moment, Time};
+use millpond_base::time::{DateOrder, TimeContext, ParsedTime};
 
 /// A list of names and values.
 pub type Pairs = Vec<(Text, Text)>;
@@ -46,7 +46,7 @@ pub type Pairs = Vec<(Text, Text)>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RawRecord {
     /// If the timestamp is invalid, the original is kept in the fields or the text.
-    pub time: Time,
+    pub time: ParsedTime,
     /// The log line. It may still exceed the line size limit.
     pub text: Text,
     /// The labels that the protocol defines.
@@ -54,7 +54,7 @@ pub struct RawRecord {
     /// If two fields have the same name, the later one keeps it.
     pub fields: Pairs,
     /// The members of a document that is stored whole as the line. They are only used to find labels and the level.
-    pub in_text: Pairs,
+    pub embedded_fields: Pairs,
     /// The default service, used unless the record names one. After normalization, the value for `service_name`, or `None` if a label
     /// provides it.
     pub service: Option<Text>,
@@ -64,7 +64,7 @@ pub struct RawRecord {
     pub(crate) repair: Option<Repair>,
 }
 
-fn fits_a_label(value: &Text) -> bool {
+fn is_valid_label_value(value: &Text) -> bool {
     (1..=LABEL_VALUE_BYTES_MAX).contains(&value.len())
 }
 
@@ -84,7 +84,7 @@ impl RawRecord {
 
     /// Marks the timestamp as invalid and keeps the original in a field.
     pub(crate) fn invalid_time(&mut self, written: Text) {
-        self.time = Time::Invalid;
+        self.time = ParsedTime::Invalid;
         self.fields.push((ORIGINAL_TIMESTAMP, written));
     }
 
@@ -102,7 +102,7 @@ impl RawRecord {
     #[inline]
     pub(crate) fn label(&mut self, name: &'static str, value: Option<Text>) {
         match value {
-            Some(value) if fits_a_label(&value) => self.labels.push((Text::from_static(name), value)),
+            Some(value) if is_valid_label_value(&value) => self.labels.push((Text::from_static(name), value)),
             other => self.field(name, other),
         }
     }
@@ -110,19 +110,19 @@ impl RawRecord {
     /// Returns the value of a field, if it is valid as a label value.
     pub(crate) fn get(&self, wanted: &str) -> Option<&Text> {
         let mut members = self.members();
-        members.find(|(name, value)| is_named(name, wanted) && fits_a_label(value)).map(|(_, value)| value)
+        members.find(|(name, value)| is_named(name, wanted) && is_valid_label_value(value)).map(|(_, value)| value)
     }
 
     /// Removes and returns the value of a field, if it is valid as a label value.
     pub(crate) fn take(&mut self, wanted: &str) -> Option<Text> {
-        [&mut self.fields, &mut self.in_text].into_iter().find_map(|fields| {
-            let at = fields.iter().position(|(name, value)| is_named(name, wanted) && fits_a_label(value))?;
+        [&mut self.fields, &mut self.embedded_fields].into_iter().find_map(|fields| {
+            let at = fields.iter().position(|(name, value)| is_named(name, wanted) && is_valid_label_value(value))?;
             Some(fields.remove(at).1)
         })
     }
 
     fn members(&self) -> impl Iterator<Item = &(Text, Text)> + Clone {
-        self.fields.iter().chain(&self.in_text)
+        self.fields.iter().chain(&self.embedded_fields)
     }
 
     fn has_label(&self, wanted: &str) -> bool {
@@ -144,7 +144,7 @@ impl RawRecord {
 
 /// Normalization settings for one source of records.
 #[derive(Clone, Debug, Default)]
-pub struct Source {
+pub struct SourceOptions {
     /// The fields that become labels.
     pub labels: Vec<String>,
     /// The default host, for records that do not name one.
@@ -164,31 +164,31 @@ pub struct Source {
 #[derive(Clone, Debug)]
 pub struct Normalizer {
     /// The current time and the source's time zone.
-    pub moment: Moment,
+    pub time_context: TimeContext,
     /// The order of day and month in the source's dates, if it is known.
     pub date_order: Option<DateOrder>,
-    source: Source,
+    source: SourceOptions,
     /// The label names of `source.labels`.
     promoted: Vec<Text>,
 }
 
 impl Normalizer {
-    pub fn new(moment: Moment, source: Source) -> Self {
+    pub fn new(time_context: TimeContext, source: SourceOptions) -> Self {
         let promoted = source.labels.iter().take(LABELS_MAX).map(|name| Text::from(&*label_name(name))).collect();
-        Self { moment, date_order: None, source, promoted }
+        Self { time_context, date_order: None, source, promoted }
     }
 
-    /// Determines the timestamp, labels and service of a record. Afterwards its time is absent, invalid or [`Time::At`].
+    /// Determines the timestamp, labels and service of a record. Afterwards its time is absent, invalid or [`ParsedTime::At`].
     pub fn normalize(&self, record: &mut RawRecord) {
         self.decide_time(record);
         // Find the level first, because `finish` sees only the stored fields and cannot tell which labels used to be fields.
-        let may_lose_fields = !record.in_text.is_empty() || !self.promoted.is_empty() || self.source.is_file;
+        let may_lose_fields = !record.embedded_fields.is_empty() || !self.promoted.is_empty() || self.source.is_file;
         let is_open = record.level.is_none() && may_lose_fields;
-        let stated = is_open.then(|| level::stated(record.members(), record.text.as_bytes())).flatten();
+        let stated = is_open.then(|| level::level_in_fields(record.members(), record.text.as_bytes())).flatten();
         self.decide_labels(record);
         let found_later = || {
             let labels = record.labels.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
-            level::stated(record.fields.iter(), record.text.as_bytes()).or_else(|| level_of_fields(labels))
+            level::level_in_fields(record.fields.iter(), record.text.as_bytes()).or_else(|| level_of_fields(labels))
         };
         if stated.is_some() && stated != found_later() {
             record.level = stated;

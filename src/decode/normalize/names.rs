@@ -40,8 +40,8 @@ pub(super) fn make_distinct(fields: &mut Pairs) -> bool {
     if fields.len() < 2 || !may_collide(fields) {
         return false;
     }
-    let shown = |name: &str| label_name(name).into_owned();
-    let mut taken: BTreeSet<String> = fields.iter().map(|(name, _)| shown(name.as_str())).collect();
+    let query_name = |name: &str| label_name(name).into_owned();
+    let mut taken: BTreeSet<String> = fields.iter().map(|(name, _)| query_name(name.as_str())).collect();
     if taken.len() == fields.len() {
         return false;
     }
@@ -49,12 +49,12 @@ pub(super) fn make_distinct(fields: &mut Pairs) -> bool {
     fields.retain(|field| repeated.insert(field.clone()));
     let mut next_suffix: BTreeMap<String, usize> = BTreeMap::new();
     for (name, _) in fields.iter_mut().rev() {
-        let suffix = next_suffix.entry(shown(name.as_str())).and_modify(|suffix| *suffix += 1).or_insert(1);
+        let suffix = next_suffix.entry(query_name(name.as_str())).and_modify(|suffix| *suffix += 1).or_insert(1);
         if *suffix == 1 {
             continue;
         }
         let stem = &name.as_str()[..name.as_str().floor_char_boundary(LABEL_NAME_BYTES_MAX - SUFFIX_BYTES)];
-        while !taken.insert(shown(&format!("{stem}_{suffix}"))) {
+        while !taken.insert(query_name(&format!("{stem}_{suffix}"))) {
             *suffix += 1;
         }
         *name = format!("{stem}_{suffix}").into();
@@ -87,8 +87,8 @@ mod tests {
         fn all_field_names_are_unique_in_queries(names in prop::collection::vec("[a2._@яж]{1,3}", 0..8)) {
             let mut fields: Pairs = names.iter().zip(0..).map(|(name, at): (_, u8)| (name.as_str().into(), at.to_string().into())).collect();
             make_distinct(&mut fields);
-            let shown: BTreeSet<String> = fields.iter().map(|(name, _)| label_name(name.as_str()).into_owned()).collect();
-            prop_assert_eq!(shown.len(), names.len());
+            let query_name: BTreeSet<String> = fields.iter().map(|(name, _)| label_name(name.as_str()).into_owned()).collect();
+            prop_assert_eq!(query_name.len(), names.len());
         }
     }
 }

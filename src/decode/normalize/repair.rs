@@ -9,7 +9,7 @@ use millpond_base::limits::{
 use millpond_base::record::Text;
 
 use super::level::DETECTED_LEVEL;
-use crate::json::{Any, Nested};
+use crate::json::{JsonText, JsonBuilder};
 
 /// The field that lists what was truncated: `line` and field names.
 pub const TRUNCATED: Text = Text::from_static("truncated");
@@ -80,18 +80,18 @@ pub fn fit(line: &mut Text, fields: &mut Vec<Field>) -> Option<Repair> {
             return Some(Repair::FieldsMoved);
         }
     }
-    let mut cut = Vec::new();
+    let mut truncated = Vec::new();
     if truncate(line, LINE_BYTES_MAX) {
-        cut.push(Text::from_static("line"));
+        truncated.push(Text::from_static("line"));
     }
-    cut.extend(add_truncated(fields, excess));
-    if cut.is_empty() && !is_incomplete {
+    truncated.extend(add_truncated(fields, excess));
+    if truncated.is_empty() && !is_incomplete {
         return Some(Repair::FieldsMoved);
     }
-    if is_incomplete && !cut.contains(&OTHER_FIELDS) {
-        cut.push(OTHER_FIELDS);
+    if is_incomplete && !truncated.contains(&OTHER_FIELDS) {
+        truncated.push(OTHER_FIELDS);
     }
-    let mut names = cut.iter().map(Text::as_str).collect::<Vec<_>>().join(",").into();
+    let mut names = truncated.iter().map(Text::as_str).collect::<Vec<_>>().join(",").into();
     truncate(&mut names, LABEL_NAME_BYTES_MAX);
     fields.push((TRUNCATED, names));
     Some(Repair::Truncated)
@@ -130,20 +130,20 @@ fn add_truncated(fields: &mut Vec<Field>, mut excess: Vec<Field>) -> Vec<Text> {
     }
     // Handle smaller values first, so that larger ones get their unused share.
     added.sort_by_key(|(_, value)| value.len());
-    let mut cut = Vec::new();
+    let mut truncated = Vec::new();
     for (sharing, (name, mut value)) in (1..=added.len()).rev().zip(added) {
         if truncate(&mut value, left / sharing) {
-            cut.push(name.clone());
+            truncated.push(name.clone());
         }
         left -= value.len();
         fields.push((name, value));
     }
-    cut
+    truncated
 }
 
 fn object<'f>(fields: impl Iterator<Item = &'f Field>) -> Text {
-    let mut object = Nested::object();
-    fields.for_each(|(name, value)| object.push(Some(name), Some(&Any::string(value.clone()))));
+    let mut object = JsonBuilder::object();
+    fields.for_each(|(name, value)| object.push(Some(name), Some(&JsonText::string(value.clone()))));
     object.finish().text
 }
 

@@ -4,36 +4,36 @@ use crate::json::Document;
 /// 2026-12-21T20:00:00Z.
 const NOW: i64 = 1_797_883_200_000_000_000;
 
-fn normalized_by(source: Source, json: &str) -> RawRecord {
-    let moment = Moment::utc(NOW);
-    let mut record = RawRecord::of_document(Document::read(&json.to_owned().into()).unwrap(), None, &moment);
-    Normalizer::new(moment, source).normalize(&mut record);
+fn normalized_by(source: SourceOptions, json: &str) -> RawRecord {
+    let time_context = TimeContext::utc(NOW);
+    let mut record = RawRecord::of_document(Document::read(&json.to_owned().into()).unwrap(), None, &time_context);
+    Normalizer::new(time_context, source).normalize(&mut record);
     record
 }
 
 fn normalized(json: &str) -> RawRecord {
-    normalized_by(Source::default(), json)
+    normalized_by(SourceOptions::default(), json)
 }
 
-fn shown(pairs: &Pairs) -> String {
+fn format_pairs(pairs: &Pairs) -> String {
     pairs.iter().map(|(name, value)| format!("{}={}", name.as_str(), value.as_str())).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
 fn a_number_is_a_time_only_if_it_is_plausible() {
     for (members, time, fields) in [
-        (r#""time":12"#, Time::Absent, "time=12"),
-        (r#""time":250000000"#, Time::Absent, "time=250000000"),
-        (r#""time":3500000000"#, Time::Absent, "time=3500000000"),
-        (r#""time":12,"ts":1797883200"#, Time::At(NOW), "time=12"),
-        (r#""timestamp":0"#, Time::Invalid, "timestamp=0"),
-        (r#""timestamp":-5"#, Time::Invalid, "timestamp=-5"),
-        (r#""time":"1970-01-01T00:00:42Z""#, Time::Invalid, "original_timestamp=1970-01-01T00:00:42Z"),
-        (r#""time":"2000-01-01T00:04:00Z""#, Time::Invalid, "original_timestamp=2000-01-01T00:04:00Z"),
-        (r#""time":"1995-07-01T00:00:00Z""#, Time::At(804_556_800_000_000_000), ""),
+        (r#""time":12"#, ParsedTime::Absent, "time=12"),
+        (r#""time":250000000"#, ParsedTime::Absent, "time=250000000"),
+        (r#""time":3500000000"#, ParsedTime::Absent, "time=3500000000"),
+        (r#""time":12,"ts":1797883200"#, ParsedTime::At(NOW), "time=12"),
+        (r#""timestamp":0"#, ParsedTime::Invalid, "timestamp=0"),
+        (r#""timestamp":-5"#, ParsedTime::Invalid, "timestamp=-5"),
+        (r#""time":"1970-01-01T00:00:42Z""#, ParsedTime::Invalid, "original_timestamp=1970-01-01T00:00:42Z"),
+        (r#""time":"2000-01-01T00:04:00Z""#, ParsedTime::Invalid, "original_timestamp=2000-01-01T00:04:00Z"),
+        (r#""time":"1995-07-01T00:00:00Z""#, ParsedTime::At(804_556_800_000_000_000), ""),
     ] {
         let record = normalized(&format!(r#"{{"msg":"x",{members}}}"#));
-        assert_eq!((record.time, shown(&record.fields).as_str()), (time, fields), "{members}");
+        assert_eq!((record.time, format_pairs(&record.fields).as_str()), (time, fields), "{members}");
     }
 }
 
@@ -47,10 +47,10 @@ fn a_timestamp_in_too_large_a_unit_is_corrected_if_that_makes_it_recent() {
 
 #[test]
 fn arrival_time_mode_keeps_the_original_timestamp_as_a_field() {
-    let record = normalized_by(Source { arrival_time: true, ..Source::default() }, r#"{"msg":"x","ts":1500000000}"#);
+    let record = normalized_by(SourceOptions { arrival_time: true, ..SourceOptions::default() }, r#"{"msg":"x","ts":1500000000}"#);
     assert_eq!(
-        (record.time, shown(&record.fields).as_str()),
-        (Time::At(NOW), "original_timestamp=2017-07-14T02:40:00Z")
+        (record.time, format_pairs(&record.fields).as_str()),
+        (ParsedTime::At(NOW), "original_timestamp=2017-07-14T02:40:00Z")
     );
 }
 
@@ -65,7 +65,7 @@ fn host_string_or_object_becomes_a_label_unless_it_is_generated() {
         (r#"["a","b"]"#, ""),
         ("7", ""),
     ] {
-        assert_eq!(shown(&normalized(&format!(r#"{{"msg":"x","host":{host}}}"#)).labels), labels, "{host}");
+        assert_eq!(format_pairs(&normalized(&format!(r#"{{"msg":"x","host":{host}}}"#)).labels), labels, "{host}");
     }
 }
 
@@ -73,16 +73,16 @@ fn host_string_or_object_becomes_a_label_unless_it_is_generated() {
 fn service_defaults_to_the_container_name_for_a_pod() {
     let pod = r#""kubernetes":{"namespace_name":"prod","pod_name":"shop-1","container_name":"web"}"#;
     let record = normalized(&format!(r#"{{"msg":"x","pod":"other",{pod}}}"#));
-    assert_eq!((record.service, shown(&record.labels).as_str()), (Some("web".into()), "namespace=prod container=web"));
-    assert!(shown(&record.fields).starts_with("pod_extracted=other") && shown(&record.fields).ends_with(" pod=shop-1"));
+    assert_eq!((record.service, format_pairs(&record.labels).as_str()), (Some("web".into()), "namespace=prod container=web"));
+    assert!(format_pairs(&record.fields).starts_with("pod_extracted=other") && format_pairs(&record.fields).ends_with(" pod=shop-1"));
     assert_eq!(normalized(&format!(r#"{{"msg":"x","app":"shop",{pod}}}"#)).service, Some("shop".into()));
     for own in ["k8s.namespace.name", "kubernetes_namespace_name", "kubernetes.namespace"] {
         assert!(
-            shown(&normalized(&format!(r#"{{"msg":"x","{own}":"own",{pod}}}"#)).labels).starts_with("namespace=prod"),
+            format_pairs(&normalized(&format!(r#"{{"msg":"x","{own}":"own",{pod}}}"#)).labels).starts_with("namespace=prod"),
             "{own}"
         );
     }
-    assert_eq!(shown(&normalized(r#"{"msg":"x","namespace":"prod","pod":"shop-1"}"#).labels), "");
+    assert_eq!(format_pairs(&normalized(r#"{"msg":"x","namespace":"prod","pod":"shop-1"}"#).labels), "");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use millpond_base::time::{Moment, Time, to_nanos, to_rfc3339};
+use millpond_base::time::{TimeContext, ParsedTime, to_nanos, to_rfc3339};
 
 use super::{Normalizer, ORIGINAL_TIMESTAMP, RawRecord};
 
@@ -21,28 +21,28 @@ fn is_unset(nanos: i64) -> bool {
     nanos < UNSET[2].end && UNSET.iter().any(|range| range.contains(&nanos))
 }
 
-/// Parses the value of a timestamp field. An implausible number yields [`Time::Absent`].
-pub(crate) fn time_of_value(value: &str, moment: &Moment) -> Time {
-    let time = any_time_of_value(value, moment);
-    let is_implausible = |nanos| nanos < EARLIEST_NUMBER || nanos > moment.now.saturating_add(YEAR);
-    if time.nanos().is_some_and(is_implausible) && value.parse::<f64>().is_ok() { Time::Absent } else { time }
+/// Parses the value of a timestamp field. An implausible number yields [`ParsedTime::Absent`].
+pub(crate) fn time_of_value(value: &str, time_context: &TimeContext) -> ParsedTime {
+    let time = any_time_of_value(value, time_context);
+    let is_implausible = |nanos| nanos < EARLIEST_NUMBER || nanos > time_context.now.saturating_add(YEAR);
+    if time.nanos().is_some_and(is_implausible) && value.parse::<f64>().is_ok() { ParsedTime::Absent } else { time }
 }
 
 /// Parses a timestamp without checking plausibility. Also accepts the wrapper objects of MongoDB and Log4j.
-pub(super) fn any_time_of_value(value: &str, moment: &Moment) -> Time {
+pub(super) fn any_time_of_value(value: &str, time_context: &TimeContext) -> ParsedTime {
     let wrapped = || {
         if let Some(date) = value.strip_prefix("{\"$date\":\"") {
-            return moment.read(date.strip_suffix("\"}")?);
+            return time_context.parse_unambiguous(date.strip_suffix("\"}")?);
         }
         let instant = value.strip_prefix("{\"epochSecond\":")?;
         let (seconds, nanos) = instant.strip_suffix('}')?.split_once(",\"nanoOfSecond\":")?;
         to_nanos(seconds.parse().ok()?, nanos.parse().ok()?)
     };
     // Java writes 1.7E9.
-    let scientific = || moment.read(&value.parse::<f64>().ok()?.to_string());
-    match moment.parse(value) {
-        Time::Invalid => wrapped().or_else(scientific).map_or(Time::Invalid, Time::At),
-        time @ (Time::Absent | Time::At(_) | Time::Ordered(..) | Time::Ambiguous { .. }) => time,
+    let scientific = || time_context.parse_unambiguous(&value.parse::<f64>().ok()?.to_string());
+    match time_context.parse(value) {
+        ParsedTime::Invalid => wrapped().or_else(scientific).map_or(ParsedTime::Invalid, ParsedTime::At),
+        time @ (ParsedTime::Absent | ParsedTime::At(_) | ParsedTime::Ordered(..) | ParsedTime::Ambiguous { .. }) => time,
     }
 }
 
@@ -64,13 +64,13 @@ impl Normalizer {
             return;
         }
         let order = || self.date_order.or_else(|| record.time.likely_order().filter(|_| !self.source.is_file));
-        let chosen = || record.time.in_order(order()).filter(|nanos| !self.moment.is_ahead(*nanos));
-        let Some(nanos) = record.time.nanos().or_else(chosen) else { return record.time = Time::Invalid };
-        record.time = Time::At(nanos);
+        let chosen = || record.time.in_order(order()).filter(|nanos| !self.time_context.is_ahead(*nanos));
+        let Some(nanos) = record.time.nanos().or_else(chosen) else { return record.time = ParsedTime::Invalid };
+        record.time = ParsedTime::At(nanos);
         if self.source.is_explicit || !self.source.arrival_time && !is_unset(nanos) {
             return;
         }
-        record.time = if self.source.arrival_time { Time::At(self.moment.now) } else { Time::Invalid };
+        record.time = if self.source.arrival_time { ParsedTime::At(self.time_context.now) } else { ParsedTime::Invalid };
         record.fields.push((ORIGINAL_TIMESTAMP, to_rfc3339(nanos).to_string().into()));
     }
 }

@@ -1,7 +1,7 @@
 //! Reads a compressed or oversized Fluent message in pieces of bounded size.
 //!
-//! The chunk ID and compression option follow the entries, so nothing can be stored until the whole message has arrived. An [`Outline`]
-//! finds the message's end and its parts while the caller buffers the bytes. A [`Chunk`] then reads the entries back. The pieces depend
+//! The chunk ID and compression option follow the entries, so nothing can be stored until the whole message has arrived. An [`MessageScanner`]
+//! finds the message's end and its parts while the caller buffers the bytes. A [`FluentChunk`] then reads the entries back. The pieces depend
 //! only on the message, so a resent chunk yields the same pieces.
 
 use std::io::{self, Read};
@@ -13,9 +13,9 @@ use millpond_base::limits::{
     STREAM_BUSY_READ_BYTES,
 };
 
-use super::forward::{Mode, Options};
-use super::msgpack::{Cursor, HEAD_BYTES_MAX, Token, head};
-use super::{Encoding, ProtocolError, inflate};
+use super::forward::{ForwardMode, ForwardOptions};
+use super::msgpack::{MsgpackCursor, TOKEN_HEADER_BYTES_MAX, MsgpackToken, token_header};
+use super::{ContentEncoding, ProtocolError, decompress};
 
 /// Longer strings are truncated to this length. It still exceeds the line limit, so the decoder marks the record as truncated.
 const STRING_BYTES_MAX: usize = LINE_BYTES_MAX + 8;
@@ -26,12 +26,12 @@ const BIN_32: u8 = 0xc6;
 const TOO_LARGE: ProtocolError = ProtocolError::TooLarge { what: "bytes in a chunk", bound: CHUNK_BYTES_MAX };
 
 fn damaged(what: impl ToString) -> ProtocolError {
-    ProtocolError::Damaged { encoding: "Fluent forward", what: what.to_string() }
+    ProtocolError::Corrupt { encoding: "Fluent forward", what: what.to_string() }
 }
 
 /// Incrementally finds the item boundaries of one message.
 #[derive(Clone, Debug, Default)]
-pub struct Outline {
+pub struct MessageScanner {
     /// The end offset of the array header, then of each item.
     ends: Vec<u64>,
     items: u64,
@@ -41,9 +41,9 @@ pub struct Outline {
     bytes_left: usize,
 }
 
-impl Outline {
+impl MessageScanner {
     /// Returns true once the whole message has been scanned.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.ends.len() as u64 > self.items
     }
 
@@ -53,13 +53,13 @@ impl Outline {
     /// If the input is not a Fluent message or is too large.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<usize, ProtocolError> {
         let mut at = 0;
-        while !self.is_whole() {
+        while !self.is_complete() {
             if self.bytes_left == 0 {
-                let Some((token, next)) = head(bytes, at) else { break };
+                let Some((token, next)) = token_header(bytes, at) else { break };
                 self.bytes_left = next - at;
                 if !self.ends.is_empty() {
-                    self.values_left = (self.values_left - 1).saturating_add(token.inner());
-                } else if let Token::List(items @ 2..=4) = token {
+                    self.values_left = (self.values_left - 1).saturating_add(token.child_count());
+                } else if let MsgpackToken::List(items @ 2..=4) = token {
                     self.items = items;
                 } else {
                     return Err(damaged("a message must be an array of a tag, entries and options"));
@@ -85,10 +85,10 @@ impl Outline {
 }
 
 /// Opens a reader for a byte range of the message.
-type Source<'a> = &'a dyn Fn(Range<u64>) -> Box<dyn Read + Send>;
+type RangeReader<'a> = &'a dyn Fn(Range<u64>) -> Box<dyn Read + Send>;
 
 /// Reads the entries of a complete message.
-pub struct Chunk {
+pub struct FluentChunk {
     /// The encoded acknowledgement, if the sender requested one.
     pub ack: Option<Vec<u8>>,
     /// The tag, still MessagePack-encoded.
@@ -96,21 +96,21 @@ pub struct Chunk {
     entries: Box<dyn Read + Send>,
     buffer: Vec<u8>,
     at: usize,
-    inflated: usize,
+    decompressed_bytes: usize,
 }
 
-impl std::fmt::Debug for Chunk {
+impl std::fmt::Debug for FluentChunk {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Chunk")
     }
 }
 
-impl Chunk {
+impl FluentChunk {
     /// Reads the tag and the options.
     ///
     /// # Errors
     /// If the message is incomplete, does not contain logs, or uses an unknown compression.
-    pub fn open(outline: &Outline, source: Source<'_>) -> Result<Self, ProtocolError> {
+    pub fn open(outline: &MessageScanner, source: RangeReader<'_>) -> Result<Self, ProtocolError> {
         let item = |at| outline.item(at).ok_or_else(|| damaged("the message is incomplete"));
         let start_of = |range: Range<u64>| {
             let mut bytes = Vec::new();
@@ -121,10 +121,10 @@ impl Chunk {
         if tag.len() == CHUNK_TAG_BYTES_MAX {
             return Err(ProtocolError::TooLarge { what: "bytes in a tag", bound: CHUNK_TAG_BYTES_MAX });
         }
-        let mode = Mode::of(&start_of(entries.clone())?).ok_or_else(|| damaged("the message is incomplete"))?;
-        let options = match outline.item(if mode == Mode::Single { 3 } else { 2 }) {
-            Some(range) => Options::read(Cursor { body: &start_of(range)?, at: 0 }),
-            None => Some(Options::default()),
+        let mode = ForwardMode::of(&start_of(entries.clone())?).ok_or_else(|| damaged("the message is incomplete"))?;
+        let options = match outline.item(if mode == ForwardMode::Single { 3 } else { 2 }) {
+            Some(range) => ForwardOptions::read(MsgpackCursor { body: &start_of(range)?, at: 0 }),
+            None => Some(ForwardOptions::default()),
         };
         let options = options.ok_or_else(|| damaged("the options of a message must be a small map"))?;
         if !options.has_logs {
@@ -132,13 +132,13 @@ impl Chunk {
         }
         let after = |header: usize| source(entries.start + header as u64..entries.end);
         let entries = match mode {
-            Mode::Single => Box::new([PAIR].chain(source(entries.start..item(2)?.end))),
-            Mode::Listed { header } => after(header),
-            Mode::Packed { header } => {
-                inflate::stream(Encoding::from_header(options.compression.as_deref())?, after(header))?
+            ForwardMode::Single => Box::new([PAIR].chain(source(entries.start..item(2)?.end))),
+            ForwardMode::Listed { header } => after(header),
+            ForwardMode::Packed { header } => {
+                decompress::stream(ContentEncoding::from_header(options.compression.as_deref())?, after(header))?
             }
         };
-        Ok(Self { ack: options.ack, tag, entries, buffer: Vec::new(), at: 0, inflated: 0 })
+        Ok(Self { ack: options.ack, tag, entries, buffer: Vec::new(), at: 0, decompressed_bytes: 0 })
     }
 
     /// Returns the next entries as a standalone message, and their count. Returns `None` after the last entry.
@@ -162,29 +162,29 @@ impl Chunk {
     fn copy_entry(&mut self, piece: &mut Vec<u8>) -> Result<(), ProtocolError> {
         let (end, mut values_left) = (piece.len() + READ_BYTES_MAX, 1_u64);
         while values_left > 0 {
-            let Some((token, length)) = head(self.fill()?, 0) else {
-                return self.pass(HEAD_BYTES_MAX, Some(piece));
+            let Some((token, length)) = token_header(self.fill()?, 0) else {
+                return self.consume(TOKEN_HEADER_BYTES_MAX, Some(piece));
             };
-            values_left = (values_left - 1).saturating_add(token.inner());
+            values_left = (values_left - 1).saturating_add(token.child_count());
             if piece.len() > end {
-                self.pass(length, None)?;
-            } else if let Token::Bytes(data) | Token::Extension(data) = token
+                self.consume(length, None)?;
+            } else if let MsgpackToken::Bytes(data) | MsgpackToken::Extension(data) = token
                 && data.len() > STRING_BYTES_MAX
             {
                 piece.push(BIN_32);
                 piece.extend((STRING_BYTES_MAX as u32).to_be_bytes());
-                self.pass(data.start, None)?;
-                self.pass(STRING_BYTES_MAX, Some(piece))?;
-                self.pass(data.len() - STRING_BYTES_MAX, None)?;
+                self.consume(data.start, None)?;
+                self.consume(STRING_BYTES_MAX, Some(piece))?;
+                self.consume(data.len() - STRING_BYTES_MAX, None)?;
             } else {
-                self.pass(length, Some(piece))?;
+                self.consume(length, Some(piece))?;
             }
         }
         Ok(())
     }
 
     /// Consumes up to `length` bytes, appending them to `into` if given.
-    fn pass(&mut self, mut length: usize, mut into: Option<&mut Vec<u8>>) -> Result<(), ProtocolError> {
+    fn consume(&mut self, mut length: usize, mut into: Option<&mut Vec<u8>>) -> Result<(), ProtocolError> {
         while length > 0 {
             let bytes = self.fill()?;
             let taken = length.min(bytes.len());
@@ -201,12 +201,12 @@ impl Chunk {
 
     /// Refills the buffer and returns the unread bytes. They include a whole value header unless the input ends first.
     fn fill(&mut self) -> Result<&[u8], ProtocolError> {
-        if self.buffer.len() - self.at < HEAD_BYTES_MAX {
+        if self.buffer.len() - self.at < TOKEN_HEADER_BYTES_MAX {
             self.buffer.drain(..self.at);
             self.at = 0;
             let read = self.entries.by_ref().take(STREAM_BUSY_READ_BYTES as u64).read_to_end(&mut self.buffer);
-            self.inflated += read.map_err(|error: io::Error| damaged(format!("cannot read the entries: {error}")))?;
-            if self.inflated > CHUNK_BYTES_MAX {
+            self.decompressed_bytes += read.map_err(|error: io::Error| damaged(format!("cannot read the entries: {error}")))?;
+            if self.decompressed_bytes > CHUNK_BYTES_MAX {
                 return Err(TOO_LARGE);
             }
         }
@@ -222,7 +222,7 @@ mod tests {
 
     use super::*;
     use crate::normalize::TRUNCATED;
-    use crate::protocol::{Acceptance, BodyKind, Preset, decode};
+    use crate::protocol::{TimestampBounds, BodyKind, DecodeOptions, decode};
     use millpond_base::record::Record;
 
     fn entry(text: &str) -> Vec<u8> {
@@ -236,9 +236,9 @@ mod tests {
 
     /// Feeds a message in steps of `step` bytes, followed by the start of another, and decodes all its pieces.
     fn records(message: &[u8], step: usize) -> Result<Vec<Record>, ProtocolError> {
-        let (stream, mut outline) = (Bytes::from([message, b"\x93\xa1t"].concat()), Outline::default());
+        let (stream, mut outline) = (Bytes::from([message, b"\x93\xa1t"].concat()), MessageScanner::default());
         let (mut consumed, mut arrived) = (0, 0);
-        while !outline.is_whole() {
+        while !outline.is_complete() {
             arrived = stream.len().min(arrived + step);
             consumed += outline.feed(&stream[consumed..arrived])?;
         }
@@ -246,13 +246,13 @@ mod tests {
         let source = |range: Range<u64>| -> Box<dyn Read + Send> {
             Box::new(io::Cursor::new(stream.slice(range.start as usize..range.end as usize)))
         };
-        let (mut chunk, mut records) = (Chunk::open(&outline, &source)?, Vec::new());
+        let (mut chunk, mut records) = (FluentChunk::open(&outline, &source)?, Vec::new());
         assert_eq!(chunk.ack.as_deref(), Some(&b"\x81\xa3ack\xa2id"[..]));
         while let Some((piece, _)) = chunk.next_piece()? {
             assert!(piece.len() < STREAM_BATCH_BYTES + READ_BYTES_MAX + 2 * STRING_BYTES_MAX);
-            let acceptance = Acceptance { now: 0, latest: i64::MAX, oldest: None };
-            let intake = decode(BodyKind::Forward, &piece, &acceptance, &Preset::default())?;
-            records.extend(intake.streams.into_iter().flat_map(|stream| stream.records));
+            let acceptance = TimestampBounds { now: 0, latest: i64::MAX, oldest: None };
+            let request = decode(BodyKind::Forward, &piece, &acceptance, &DecodeOptions::default())?;
+            records.extend(request.streams.into_iter().flat_map(|stream| stream.records));
         }
         Ok(records)
     }
@@ -301,7 +301,7 @@ mod tests {
 
     #[test]
     fn corrupt_compression_and_excessive_length_are_errors() {
-        assert!(matches!(records(&packed(b"not gzip at all", "gzip"), 9), Err(ProtocolError::Damaged { .. })));
-        assert_eq!(Outline::default().feed(b"\x93\xa1t\xc6\xff\xff\xff\xff"), Err(TOO_LARGE));
+        assert!(matches!(records(&packed(b"not gzip at all", "gzip"), 9), Err(ProtocolError::Corrupt { .. })));
+        assert_eq!(MessageScanner::default().feed(b"\x93\xa1t\xc6\xff\xff\xff\xff"), Err(TOO_LARGE));
     }
 }

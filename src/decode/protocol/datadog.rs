@@ -12,43 +12,43 @@ use millpond_base::record::Text;
 
 use super::ProtocolError;
 use super::document::each_document;
-use super::gather::Gather;
+use super::collector::RecordCollector;
 use crate::json::Document;
-use crate::json::within;
+use crate::json::text_in_body;
 use crate::normalize::{Level, RawRecord};
 
-fn add_tags(found: &mut RawRecord, tags: &Text) {
+fn add_tags(raw_record: &mut RawRecord, tags: &Text) {
     let mut left = Vec::new();
     for tag in tags.as_str().splitn(METADATA_FIELDS_MAX, ',').map(str::trim).filter(|tag| !tag.is_empty()) {
         let is_new =
-            |name: &str| !name.is_empty() && found.fields.iter().all(|(has, _)| has.as_bytes() != name.as_bytes());
-        match tag.split_once(':').filter(|(name, _)| found.fields.len() + 2 < METADATA_FIELDS_MAX && is_new(name)) {
-            Some((name, value)) => found.fields.push((within(tags.buffer(), name), within(tags.buffer(), value))),
+            |name: &str| !name.is_empty() && raw_record.fields.iter().all(|(has, _)| has.as_bytes() != name.as_bytes());
+        match tag.split_once(':').filter(|(name, _)| raw_record.fields.len() + 2 < METADATA_FIELDS_MAX && is_new(name)) {
+            Some((name, value)) => raw_record.fields.push((text_in_body(tags.buffer(), name), text_in_body(tags.buffer(), value))),
             None => left.push(tag),
         }
     }
-    found.field("ddtags", Some(left.join(",").into()));
+    raw_record.field("ddtags", Some(left.join(",").into()));
 }
 
-fn found(mut log: Document, gather: &Gather<'_>) -> RawRecord {
+fn raw_record(mut log: Document, collector: &RecordCollector<'_>) -> RawRecord {
     let status = log.0.iter().find(|(name, value)| name.as_bytes() == b"status" && value.is_string);
     let level = status.and_then(|(_, status)| Level::of_word(status.text.as_bytes()));
-    let said = ["service", "hostname", "ddsource", "ddtags"];
-    let [service, host, source, tags] = said.map(|name| log.take_text(name).or_else(|| gather.preset.get(name)));
-    let mut found = RawRecord { level, service: source.clone(), ..RawRecord::of_document(log, None, gather.moment()) };
-    found.label("service_name", service);
-    found.label("host", host);
-    found.field("ddsource", source);
+    let reserved = ["service", "hostname", "ddsource", "ddtags"];
+    let [service, host, source, tags] = reserved.map(|name| log.take_text(name).or_else(|| collector.options.get(name)));
+    let mut raw_record = RawRecord { level, service: source.clone(), ..RawRecord::of_document(log, None, collector.time_context()) };
+    raw_record.label("service_name", service);
+    raw_record.label("host", host);
+    raw_record.field("ddsource", source);
     if let Some(tags) = tags {
-        add_tags(&mut found, &tags);
+        add_tags(&mut raw_record, &tags);
     }
-    found
+    raw_record
 }
 
-pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
+pub(super) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> Result<(), ProtocolError> {
     each_document(body, |log| match log {
         // The agent sends an empty object as a connectivity check.
         Ok(log) if log.0.is_empty() => Ok(()),
-        log => gather.take(log.map(|log| found(log, gather))).map(drop),
+        log => collector.add(log.map(|log| raw_record(log, collector))).map(drop),
     })
 }

@@ -9,29 +9,29 @@ use memchr::memmem::Finder;
 use millpond_base::limits::LINE_BYTES_MAX;
 use millpond_base::record::Text;
 
-use super::gather::Gather;
+use super::collector::RecordCollector;
 use super::{Framing, ProtocolError, forward, journal};
 use crate::normalize::RawRecord;
 
 /// The names of the fields that mark a partial line.
 #[derive(Debug)]
-pub(super) struct Marks {
+pub(super) struct PartialFieldNames {
     id: &'static str,
     is_last: &'static str,
     is_partial: &'static str,
     ordinal: &'static str,
 }
 
-pub(super) const FLUENT: Marks =
-    Marks { id: "partial_id", is_last: "partial_last", is_partial: "partial_message", ordinal: "partial_ordinal" };
-pub(super) const JOURNAL: Marks = Marks {
+pub(super) const FLUENT: PartialFieldNames =
+    PartialFieldNames { id: "partial_id", is_last: "partial_last", is_partial: "partial_message", ordinal: "partial_ordinal" };
+pub(super) const JOURNAL: PartialFieldNames = PartialFieldNames {
     id: "CONTAINER_PARTIAL_ID",
     is_last: "CONTAINER_PARTIAL_LAST",
     is_partial: "CONTAINER_PARTIAL_MESSAGE",
     ordinal: "CONTAINER_PARTIAL_ORDINAL",
 };
 
-impl Marks {
+impl PartialFieldNames {
     /// Returns the ID of the line that a record is part of, and whether it is the last part.
     fn part(&self, record: &RawRecord) -> Option<(Text, bool)> {
         let get = |wanted: &str| record.fields.iter().find(|(name, _)| name.as_bytes() == wanted.as_bytes());
@@ -46,40 +46,40 @@ impl Marks {
 
 /// Forwards the records of one body, joining split lines.
 #[derive(Debug)]
-pub(super) struct Joiner {
-    marks: &'static Marks,
+pub(super) struct PartialLineJoiner {
+    marks: &'static PartialFieldNames,
     /// The first part and accumulated text of each unfinished line.
     open: BTreeMap<Text, (RawRecord, String)>,
 }
 
-impl Joiner {
-    pub(super) fn new(marks: &'static Marks) -> Self {
+impl PartialLineJoiner {
+    pub(super) fn new(marks: &'static PartialFieldNames) -> Self {
         Self { marks, open: BTreeMap::new() }
     }
 
-    pub(super) fn take(&mut self, record: RawRecord, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
-        let Some((id, is_last)) = self.marks.part(&record) else { return gather.take(Ok(record)).map(drop) };
+    pub(super) fn take(&mut self, record: RawRecord, collector: &mut RecordCollector<'_>) -> Result<(), ProtocolError> {
+        let Some((id, is_last)) = self.marks.part(&record) else { return collector.add(Ok(record)).map(drop) };
         // A line that is too long for one record becomes several, which keep their marker fields.
         if self.open.get(&id).is_some_and(|(_, text)| text.len() + record.text.len() > LINE_BYTES_MAX) {
-            self.end(&id, false, gather)?;
+            self.end(&id, false, collector)?;
         }
         let part = record.text.clone();
         self.open.entry(id.clone()).or_insert((record, String::new())).1.push_str(part.as_str());
-        if is_last { self.end(&id, true, gather) } else { Ok(()) }
+        if is_last { self.end(&id, true, collector) } else { Ok(()) }
     }
 
-    fn end(&mut self, id: &Text, has_last: bool, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
+    fn end(&mut self, id: &Text, has_last: bool, collector: &mut RecordCollector<'_>) -> Result<(), ProtocolError> {
         let Some((mut record, text)) = self.open.remove(id) else { return Ok(()) };
         if has_last && record.get(self.marks.ordinal).is_none_or(|ordinal| ordinal.as_bytes() == b"1") {
             self.marks.remove(&mut record);
         }
-        gather.take(Ok(RawRecord { text: text.into(), ..record })).map(drop)
+        collector.add(Ok(RawRecord { text: text.into(), ..record })).map(drop)
     }
 
     /// Emits the lines whose last part is not in this body.
-    pub(super) fn finish(mut self, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
+    pub(super) fn finish(mut self, collector: &mut RecordCollector<'_>) -> Result<(), ProtocolError> {
         while let Some(id) = self.open.keys().next().cloned() {
-            self.end(&id, false, gather)?;
+            self.end(&id, false, collector)?;
         }
         Ok(())
     }

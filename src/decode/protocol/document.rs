@@ -4,22 +4,22 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use bytes::Bytes;
-use millpond_base::time::Moment;
+use millpond_base::time::TimeContext;
 use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error as _, SeqAccess, Visitor};
 
-use super::{ProtocolError, RefusalReason};
+use super::{ProtocolError, RejectionReason};
 use crate::json::{Document, members, quote_non_finite};
 use crate::normalize::time_of_value;
 
 /// Parses `bytes` as a single object.
-pub(super) fn read(bytes: &Bytes) -> Result<Document, RefusalReason> {
-    Document::read(bytes).ok_or(RefusalReason::Malformed)
+pub(super) fn read(bytes: &Bytes) -> Result<Document, RejectionReason> {
+    Document::read(bytes).ok_or(RejectionReason::Malformed)
 }
 
 /// Removes and returns the timestamp of a protocol's envelope. An unusable one is left in place.
-pub(super) fn take_time(envelope: &mut Document, name: &str, moment: &Moment) -> Option<i64> {
+pub(super) fn take_time(envelope: &mut Document, name: &str, time_context: &TimeContext) -> Option<i64> {
     let at = envelope.position(name)?;
-    let time = time_of_value(envelope.0[at].1.text.as_str(), moment);
+    let time = time_of_value(envelope.0[at].1.text.as_str(), time_context);
     let nanos = time.in_order(time.likely_order())?;
     envelope.0.remove(at);
     Some(nanos)
@@ -33,12 +33,12 @@ impl From<serde_json::Error> for ProtocolError {
 }
 
 /// Passes the items of a JSON array to `take` one at a time, without buffering the array. The first error from `take` is saved in `failed`.
-pub(super) struct Each<'t, T> {
+pub(super) struct ForEachItem<'t, T> {
     pub(super) take: &'t mut dyn FnMut(T) -> Result<(), ProtocolError>,
     pub(super) failed: &'t mut Option<ProtocolError>,
 }
 
-impl<'de, T: Deserialize<'de>> DeserializeSeed<'de> for &mut Each<'_, T> {
+impl<'de, T: Deserialize<'de>> DeserializeSeed<'de> for &mut ForEachItem<'_, T> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
@@ -46,7 +46,7 @@ impl<'de, T: Deserialize<'de>> DeserializeSeed<'de> for &mut Each<'_, T> {
     }
 }
 
-impl<'de, T: Deserialize<'de>> Visitor<'de> for &mut Each<'_, T> {
+impl<'de, T: Deserialize<'de>> Visitor<'de> for &mut ForEachItem<'_, T> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -67,16 +67,16 @@ pub(super) fn each<'j, T: Deserialize<'j>>(
     mut take: impl FnMut(T) -> Result<(), ProtocolError>,
 ) -> Result<(), ProtocolError> {
     let (mut json, mut failed) = (serde_json::Deserializer::from_str(list), None);
-    let read = (&mut Each { take: &mut take, failed: &mut failed }).deserialize(&mut json).and_then(|()| json.end());
+    let read = (&mut ForEachItem { take: &mut take, failed: &mut failed }).deserialize(&mut json).and_then(|()| json.end());
     read.map_err(|error| failed.unwrap_or_else(|| error.into()))
 }
 
 /// Calls `take` for each document in a body. The body is an array of documents or a sequence of them, optionally separated by whitespace.
 pub(super) fn each_document(
     body: &Bytes,
-    mut take: impl FnMut(Result<Document, RefusalReason>) -> Result<(), ProtocolError>,
+    mut take: impl FnMut(Result<Document, RejectionReason>) -> Result<(), ProtocolError>,
 ) -> Result<(), ProtocolError> {
-    let body = super::judge::text(body, 0..body.len());
+    let body = super::validate::text(body, 0..body.len());
     let json = body.as_str().trim_start_matches('\u{feff}');
     let list = members::trimmed(json).strip_prefix('[');
     let (between, end) = if list.is_some() { (",", "]") } else { ("", "") };

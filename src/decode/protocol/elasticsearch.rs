@@ -14,14 +14,14 @@ use millpond_base::limits::{BULK_ITEMS_MAX, BULK_NAME_BYTES_MAX};
 use millpond_base::record::Text;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::gather::Gather;
-use super::{ProtocolError, RefusalReason, document};
+use super::collector::RecordCollector;
+use super::{ProtocolError, RejectionReason, document};
 use crate::json::Document;
 use crate::normalize::RawRecord;
 
 /// The action of a bulk item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum BulkAction {
     /// Stores a document unless its ID already exists.
     Create,
     /// Stores a document.
@@ -32,7 +32,7 @@ pub enum Action {
     Delete,
 }
 
-impl Action {
+impl BulkAction {
     /// Returns the name used in requests and responses.
     pub fn name(self) -> &'static str {
         match self {
@@ -52,74 +52,74 @@ impl Action {
 
 /// The outcome of a bulk item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum BulkOutcome {
     /// Valid. It is stored if the request as a whole succeeds.
     Accepted,
     /// An earlier item had the same key.
-    Known,
+    Duplicate,
     /// Rejected.
-    Refused(RefusalReason),
+    Refused(RejectionReason),
 }
 
 /// One item of a request. Its strings are copied, so it does not keep the body alive.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Item {
-    pub action: Action,
+pub struct BulkItem {
+    pub action: BulkAction,
     /// The index name, or empty if there is none.
     pub index: Text,
     /// The ID supplied by the client.
     pub id: Option<Text>,
-    pub fate: Fate,
+    pub outcome: BulkOutcome,
     /// The item's stream, if it was accepted and has no key of its own.
     pub stream: Option<Labels>,
 }
 
-impl Item {
-    fn new(action: Action, index: Option<Text>, id: Option<Text>) -> Result<Self, &'static str> {
+impl BulkItem {
+    fn new(action: BulkAction, index: Option<Text>, id: Option<Text>) -> Result<Self, &'static str> {
         if index.iter().chain(&id).any(|name| name.len() > BULK_NAME_BYTES_MAX) {
             return Err("`_index` or `_id` is too long");
         }
         let own = |text: Text| Text::from(text.as_str());
         let id = id.filter(|id| !id.is_empty()).map(own);
-        Ok(Self { action, index: index.map(own).unwrap_or_default(), id, fate: Fate::Accepted, stream: None })
+        Ok(Self { action, index: index.map(own).unwrap_or_default(), id, outcome: BulkOutcome::Accepted, stream: None })
     }
 
-    fn read(line: &Bytes, gather: &Gather<'_>) -> Result<Self, &'static str> {
+    fn read(line: &Bytes, collector: &RecordCollector<'_>) -> Result<Self, &'static str> {
         let members = Document::read(line).unwrap_or_default().0;
-        let named = members.iter().find_map(|(name, value)| Some((Action::of(name)?, value.members()?)));
+        let named = members.iter().find_map(|(name, value)| Some((BulkAction::of(name)?, value.members()?)));
         let (action, mut about) = named.ok_or("expected an action such as {\"create\":{}}")?;
-        Self::new(action, about.take_text("_index").or_else(|| gather.preset.get("index")), about.take_text("_id"))
+        Self::new(action, about.take_text("_index").or_else(|| collector.options.get("index")), about.take_text("_id"))
     }
 
-    fn found(&self, source: &Bytes, gather: &Gather<'_>) -> Result<RawRecord, RefusalReason> {
+    fn raw_record(&self, source: &Bytes, collector: &RecordCollector<'_>) -> Result<RawRecord, RejectionReason> {
         let document = match self.action {
-            Action::Create | Action::Index => document::read(source)?,
-            Action::Update => upserted(document::read(source)?).ok_or(RefusalReason::AppendOnly)?,
-            Action::Delete => return Err(RefusalReason::AppendOnly),
+            BulkAction::Create | BulkAction::Index => document::read(source)?,
+            BulkAction::Update => upserted(document::read(source)?).ok_or(RejectionReason::AppendOnly)?,
+            BulkAction::Delete => return Err(RejectionReason::AppendOnly),
         };
-        let mut found = RawRecord::of_document(document, None, gather.moment());
+        let mut raw_record = RawRecord::of_document(document, None, collector.time_context());
         // For backward compatibility, this route makes the host a label even if it is a pod name.
-        let host = found.get("host.name").cloned();
-        found.label("host", host);
-        found.label("index", Some(self.index.clone()));
-        found.field("_id", self.id.clone());
-        found.service = Some(undated(&self.index));
-        Ok(found)
+        let host = raw_record.get("host.name").cloned();
+        raw_record.label("host", host);
+        raw_record.label("index", Some(self.index.clone()));
+        raw_record.field("_id", self.id.clone());
+        raw_record.service = Some(strip_date_suffix(&self.index));
+        Ok(raw_record)
     }
 
-    fn take(mut self, source: &Bytes, gather: &mut Gather<'_>) -> Result<Self, ProtocolError> {
-        let found = self.found(source, gather);
+    fn take(mut self, source: &Bytes, collector: &mut RecordCollector<'_>) -> Result<Self, ProtocolError> {
+        let raw_record = self.raw_record(source, collector);
         let taken = match &self.id {
-            None => gather.take(found)?.map(|labels| Some(labels.clone())),
+            None => collector.add(raw_record)?.map(|labels| Some(labels.clone())),
             Some(id) => {
-                let version = if self.action == Action::Create { 0 } else { xxh3_128(source) };
+                let version = if self.action == BulkAction::Create { 0 } else { xxh3_128(source) };
                 let key = format!("{}\n{}\n{}\n{version:x}", self.index.len(), self.index.as_str(), id.as_str());
-                gather.take_keyed(found, key)?.map(|()| None)
+                collector.add_keyed(raw_record, key)?.map(|()| None)
             }
         };
-        (self.fate, self.stream) = match taken {
-            Ok(stream) => (Fate::Accepted, stream),
-            Err(reason) => (Fate::Refused(reason), None),
+        (self.outcome, self.stream) = match taken {
+            Ok(stream) => (BulkOutcome::Accepted, stream),
+            Err(reason) => (BulkOutcome::Refused(reason), None),
         };
         Ok(self)
     }
@@ -131,42 +131,42 @@ fn upserted(mut update: Document) -> Option<Document> {
 }
 
 /// Strips a date suffix, turning `logs-2026.12.21` into `logs`, so that the service name stays the same from day to day.
-fn undated(index: &Text) -> Text {
+fn strip_date_suffix(index: &Text) -> Text {
     let name = index.as_str();
-    let dated = name.trim_end_matches(|letter: char| letter.is_ascii_digit() || ".-_".contains(letter)).len();
+    let dated = name.trim_end_matches(|character: char| character.is_ascii_digit() || ".-_".contains(character)).len();
     let end = name[dated..].find(['-', '_']).map(|at| dated + at).filter(|end| *end > 0 && name.len() - end > 5);
     end.map_or_else(|| index.clone(), |end| Text::within(index.buffer(), &name[..end]))
 }
 
-pub(super) fn bulk(body: &Bytes, gather: &mut Gather<'_>) -> Result<Vec<Item>, ProtocolError> {
+pub(super) fn bulk(body: &Bytes, collector: &mut RecordCollector<'_>) -> Result<Vec<BulkItem>, ProtocolError> {
     let mut start = if body.starts_with("\u{feff}".as_bytes()) { 3 } else { 0 };
     let ends = memchr::memchr_iter(b'\n', body).chain([body.len()]);
     let lines = ends.map(|end| body[std::mem::replace(&mut start, end + 1)..end].trim_ascii());
     let mut lines = (1..).zip(lines).filter(|(_, line)| !line.is_empty());
-    let (mut items, mut last) = (Vec::<Item>::new(), &[][..]);
+    let (mut items, mut last) = (Vec::<BulkItem>::new(), &[][..]);
     while let Some((number, line)) = lines.next() {
         let wrong = |why: &str| ProtocolError::Json { what: format!("line {number}: {why}") };
         // Most action lines equal the previous one.
         let known = items.last().filter(|_| std::mem::replace(&mut last, line) == line).cloned();
-        let item = known.map_or_else(|| Item::read(&body.slice_ref(line), gather), Ok).map_err(wrong)?;
+        let item = known.map_or_else(|| BulkItem::read(&body.slice_ref(line), collector), Ok).map_err(wrong)?;
         let source = match item.action {
-            Action::Delete => Bytes::new(),
-            Action::Create | Action::Index | Action::Update => {
+            BulkAction::Delete => Bytes::new(),
+            BulkAction::Create | BulkAction::Index | BulkAction::Update => {
                 body.slice_ref(lines.next().ok_or_else(|| wrong("no document follows the action"))?.1)
             }
         };
         if items.len() == BULK_ITEMS_MAX {
             return Err(ProtocolError::TooLarge { what: "items", bound: BULK_ITEMS_MAX });
         }
-        items.push(item.take(&source, gather)?);
+        items.push(item.take(&source, collector)?);
     }
     Ok(items)
 }
 
 /// Decodes a single-document request. The preset supplies `action`, `index` and `id`.
-pub(super) fn single(body: &Bytes, gather: &mut Gather<'_>) -> Result<Vec<Item>, ProtocolError> {
-    let preset = gather.preset;
-    let action = preset.get("action").as_ref().and_then(Action::of).unwrap_or(Action::Index);
-    let item = Item::new(action, preset.get("index"), preset.get("id"));
-    Ok(vec![item.map_err(|why| ProtocolError::Json { what: why.to_owned() })?.take(body, gather)?])
+pub(super) fn single(body: &Bytes, collector: &mut RecordCollector<'_>) -> Result<Vec<BulkItem>, ProtocolError> {
+    let preset = collector.options;
+    let action = preset.get("action").as_ref().and_then(BulkAction::of).unwrap_or(BulkAction::Index);
+    let item = BulkItem::new(action, preset.get("index"), preset.get("id"));
+    Ok(vec![item.map_err(|why| ProtocolError::Json { what: why.to_owned() })?.take(body, collector)?])
 }

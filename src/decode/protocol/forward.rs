@@ -16,23 +16,23 @@
 use bytes::Bytes;
 use millpond_base::limits::STREAM_BATCH_BYTES;
 use millpond_base::record::Text;
-use millpond_base::time::{Moment, to_nanos};
+use millpond_base::time::{TimeContext, to_nanos};
 use serde::Serialize;
 
-use super::gather::Gather;
-use super::msgpack::{Cursor, Token, head};
-use super::{ProtocolError, RefusalReason, docker, judge};
-use crate::json::{Document, within};
+use super::collector::RecordCollector;
+use super::msgpack::{MsgpackCursor, MsgpackToken, token_header};
+use super::{ProtocolError, RejectionReason, docker, validate};
+use crate::json::{Document, text_in_body};
 use crate::normalize::{RawRecord, flatten_into, stable_tag};
 
-const NO_ENTRY: RefusalReason = RefusalReason::Unreadable("an entry must be a time and a map");
-const NO_MESSAGE: RefusalReason = RefusalReason::Unreadable("a message must be an array of a tag and entries");
+const INVALID_ENTRY: RejectionReason = RejectionReason::Unreadable("an entry must be a time and a map");
+const INVALID_MESSAGE: RejectionReason = RejectionReason::Unreadable("a message must be an array of a tag and entries");
 /// The special timestamps, in seconds, with which Fluent Bit marks the start and end of a group of entries.
 const GROUP_MARKS: [u32; 2] = [u32::MAX, u32::MAX - 1];
 
 /// The layout of a message's entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mode {
+pub(super) enum ForwardMode {
     /// One time and one record.
     Single,
     /// An array of entries, after a header of `header` bytes.
@@ -41,13 +41,13 @@ pub(super) enum Mode {
     Packed { header: usize },
 }
 
-impl Mode {
+impl ForwardMode {
     /// Detects the mode from the bytes that follow the tag.
     pub(super) fn of(bytes: &[u8]) -> Option<Self> {
-        Some(match head(bytes, 0)? {
-            (Token::List(_), header) => Self::Listed { header },
+        Some(match token_header(bytes, 0)? {
+            (MsgpackToken::List(_), header) => Self::Listed { header },
             // Packed entries never start with a digit, but a timestamp string does.
-            (Token::Bytes(data), _) if data.is_empty() || !bytes.get(data.start)?.is_ascii_digit() => {
+            (MsgpackToken::Bytes(data), _) if data.is_empty() || !bytes.get(data.start)?.is_ascii_digit() => {
                 Self::Packed { header: data.start }
             }
             _ => Self::Single,
@@ -57,23 +57,23 @@ impl Mode {
 
 /// The options that follow a message's entries.
 #[derive(Debug)]
-pub(super) struct Options {
+pub(super) struct ForwardOptions {
     pub(super) ack: Option<Vec<u8>>,
     pub(super) compression: Option<String>,
     /// False for the metrics and traces that Fluent Bit also forwards.
     pub(super) has_logs: bool,
 }
 
-impl Default for Options {
+impl Default for ForwardOptions {
     fn default() -> Self {
         Self { ack: None, compression: None, has_logs: true }
     }
 }
 
-impl Options {
-    pub(super) fn read(mut cursor: Cursor<'_>) -> Option<Self> {
+impl ForwardOptions {
+    pub(super) fn read(mut cursor: MsgpackCursor<'_>) -> Option<Self> {
         let mut options = Document::default();
-        if cursor.peek()? != Token::Nil {
+        if cursor.peek()? != MsgpackToken::Nil {
             cursor.members(&mut options)?;
         }
         Some(Self {
@@ -87,58 +87,58 @@ impl Options {
     }
 }
 
-struct Message<'b> {
+struct ForwardMessage<'b> {
     tag: Text,
-    mode: Mode,
+    mode: ForwardMode,
     /// The bytes between the tag and the options.
     entries: &'b [u8],
-    options: Options,
+    options: ForwardOptions,
 }
 
-impl<'b> Message<'b> {
-    fn read(mut cursor: Cursor<'b>) -> Option<Self> {
-        let Token::List(items @ 2..=4) = cursor.next()? else { return None };
+impl<'b> ForwardMessage<'b> {
+    fn read(mut cursor: MsgpackCursor<'b>) -> Option<Self> {
+        let MsgpackToken::List(items @ 2..=4) = cursor.next()? else { return None };
         let (tag, start) = (cursor.any(1)?.map(|tag| tag.text).unwrap_or_default(), cursor.value()?.at);
-        let mode = Mode::of(&cursor.body[start..])?;
-        if mode == Mode::Single {
+        let mode = ForwardMode::of(&cursor.body[start..])?;
+        if mode == ForwardMode::Single {
             cursor.value().filter(|_| items > 2)?;
         }
-        let has_options = items > 2 + u64::from(mode == Mode::Single);
-        let options = if has_options { Options::read(cursor)? } else { Options::default() };
+        let has_options = items > 2 + u64::from(mode == ForwardMode::Single);
+        let options = if has_options { ForwardOptions::read(cursor)? } else { ForwardOptions::default() };
         Some(Self { tag, mode, entries: &cursor.body[start..cursor.at], options })
     }
 
-    fn take(self, body: &Bytes, joiner: &mut docker::Joiner, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
+    fn take(self, body: &Bytes, joiner: &mut docker::PartialLineJoiner, collector: &mut RecordCollector<'_>) -> Result<(), ProtocolError> {
         if !self.options.has_logs {
-            return gather
-                .take(Err(RefusalReason::Unreadable("the message contains metrics or traces; send logs only")))
+            return collector
+                .add(Err(RejectionReason::Unreadable("the message contains metrics or traces; send logs only")))
                 .map(drop);
         }
         let entries = body.slice_ref(self.entries);
-        let (Mode::Listed { header } | Mode::Packed { header }) = self.mode else {
-            let found = entry(&mut Cursor { body: &entries, at: 0 }, gather.moment());
-            let found = found.unwrap_or_else(|| unreadable(&entries, NO_ENTRY));
-            let label = self.label(&found);
-            return joiner.take(self.tagged(found, label), gather);
+        let (ForwardMode::Listed { header } | ForwardMode::Packed { header }) = self.mode else {
+            let raw_record = entry(&mut MsgpackCursor { body: &entries, at: 0 }, collector.time_context());
+            let raw_record = raw_record.unwrap_or_else(|| unreadable(&entries, INVALID_ENTRY));
+            let label = self.label(&raw_record);
+            return joiner.take(self.tagged(raw_record, label), collector);
         };
         let mut label = None;
-        let mut cursor = Cursor { body: &entries, at: header };
+        let mut cursor = MsgpackCursor { body: &entries, at: header };
         while cursor.at < entries.len() {
             let before = cursor;
-            let is_pair = cursor.next() == Some(Token::List(2));
-            let found = is_pair.then(|| entry(&mut cursor, gather.moment())).flatten().unwrap_or_else(|| {
+            let is_pair = cursor.next() == Some(MsgpackToken::List(2));
+            let raw_record = is_pair.then(|| entry(&mut cursor, collector.time_context())).flatten().unwrap_or_else(|| {
                 // Corrupt bytes parse as many small values. Combine everything up to the next entry into one record.
                 cursor = before;
-                while cursor.at < entries.len() && (cursor.at == before.at || cursor.peek() != Some(Token::List(2))) {
+                while cursor.at < entries.len() && (cursor.at == before.at || cursor.peek() != Some(MsgpackToken::List(2))) {
                     if cursor.value().is_none() {
                         cursor.at = entries.len();
                     }
                 }
-                unreadable(&entries.slice(before.at..cursor.at), NO_ENTRY)
+                unreadable(&entries.slice(before.at..cursor.at), INVALID_ENTRY)
             });
-            if !GROUP_MARKS.iter().any(|mark| found.time == to_nanos((*mark).into(), 0).into()) {
-                let label = label.get_or_insert_with(|| self.label(&found)).clone();
-                joiner.take(self.tagged(found, label), gather)?;
+            if !GROUP_MARKS.iter().any(|mark| raw_record.time == to_nanos((*mark).into(), 0).into()) {
+                let label = label.get_or_insert_with(|| self.label(&raw_record)).clone();
+                joiner.take(self.tagged(raw_record, label), collector)?;
             }
         }
         Ok(())
@@ -146,63 +146,63 @@ impl<'b> Message<'b> {
 
     /// Returns the value of the `tag` label, given the first record.
     fn label(&self, first: &RawRecord) -> Text {
-        within(self.tag.buffer(), stable_tag(self.tag.as_str(), first.get("container_id").map(Text::as_str)))
+        text_in_body(self.tag.buffer(), stable_tag(self.tag.as_str(), first.get("container_id").map(Text::as_str)))
     }
 
-    fn tagged(&self, mut found: RawRecord, label: Text) -> RawRecord {
-        found.field("full_tag", (label.len() < self.tag.len()).then(|| self.tag.clone()));
-        found.service = Some(label.clone());
-        found.label("tag", Some(label));
-        found
+    fn tagged(&self, mut raw_record: RawRecord, label: Text) -> RawRecord {
+        raw_record.field("full_tag", (label.len() < self.tag.len()).then(|| self.tag.clone()));
+        raw_record.service = Some(label.clone());
+        raw_record.label("tag", Some(label));
+        raw_record
     }
 }
 
 /// Stores unreadable bytes as JSON if they are a single value, and as text otherwise.
-fn unreadable(bytes: &Bytes, why: RefusalReason) -> RawRecord {
-    let mut cursor = Cursor { body: bytes, at: 0 };
+fn unreadable(bytes: &Bytes, why: RejectionReason) -> RawRecord {
+    let mut cursor = MsgpackCursor { body: bytes, at: 0 };
     let value = cursor.any(1).flatten().filter(|_| cursor.at == bytes.len());
-    RawRecord::unreadable(value.map_or_else(|| judge::text(bytes, 0..bytes.len()), |value| value.text), why)
+    RawRecord::unreadable(value.map_or_else(|| validate::text(bytes, 0..bytes.len()), |value| value.text), why)
 }
 
 /// Reads a time and a record.
-fn entry(cursor: &mut Cursor<'_>, moment: &Moment) -> Option<RawRecord> {
+fn entry(cursor: &mut MsgpackCursor<'_>, time_context: &TimeContext) -> Option<RawRecord> {
     let (mut record, mut metadata) = (Document::default(), Document::default());
-    let has_metadata = cursor.peek() == Some(Token::List(2)) && cursor.next().is_some();
+    let has_metadata = cursor.peek() == Some(MsgpackToken::List(2)) && cursor.next().is_some();
     let mut written = cursor.value()?;
-    let time = time(written, moment);
+    let time = time(written, time_context);
     if has_metadata {
         cursor.members(&mut metadata)?;
     }
     // Zero means no timestamp.
     let own = time.filter(|time| *time != 0);
-    let mut found = if let Token::Map(_) = cursor.peek()? {
+    let mut raw_record = if let MsgpackToken::Map(_) = cursor.peek()? {
         cursor.members(&mut record)?;
-        RawRecord::of_document(record, own, moment)
+        RawRecord::of_document(record, own, time_context)
     } else {
         RawRecord {
             time: own.into(),
-            ..RawRecord::unreadable(cursor.any(1)?.map(|any| any.text).unwrap_or_default(), NO_ENTRY)
+            ..RawRecord::unreadable(cursor.any(1)?.map(|any| any.text).unwrap_or_default(), INVALID_ENTRY)
         }
     };
     if time.is_none() {
-        let of_record = found.time;
-        found.invalid_time(written.any(1)?.map(|any| any.text).unwrap_or_default());
+        let of_record = raw_record.time;
+        raw_record.invalid_time(written.any(1)?.map(|any| any.text).unwrap_or_default());
         if of_record.is_readable() {
-            found.time = of_record;
+            raw_record.time = of_record;
         }
     }
-    flatten_into(metadata, &mut found.fields);
-    Some(found)
+    flatten_into(metadata, &mut raw_record.fields);
+    Some(raw_record)
 }
 
-fn time(mut cursor: Cursor<'_>, moment: &Moment) -> Option<i64> {
+fn time(mut cursor: MsgpackCursor<'_>, time_context: &TimeContext) -> Option<i64> {
     let number = |bytes: &[u8]| bytes.iter().fold(0, |all, byte| all << 8 | i64::from(*byte));
     match cursor.next()? {
-        Token::Nil => Some(0),
-        Token::Whole(number) => moment.read(&number.to_string()),
-        Token::Real(number) => moment.read(&number.to_string()),
-        Token::Bytes(range) => moment.read(std::str::from_utf8(&cursor.body[range]).ok()?),
-        Token::Extension(range) => match cursor.body[range].split_first()? {
+        MsgpackToken::Nil => Some(0),
+        MsgpackToken::Integer(number) => time_context.parse_unambiguous(&number.to_string()),
+        MsgpackToken::Float(number) => time_context.parse_unambiguous(&number.to_string()),
+        MsgpackToken::Bytes(range) => time_context.parse_unambiguous(std::str::from_utf8(&cursor.body[range]).ok()?),
+        MsgpackToken::Extension(range) => match cursor.body[range].split_first()? {
             (0, data) if data.len() == 8 => to_nanos(number(&data[..4]), number(&data[4..])),
             // The standard MessagePack timestamp is extension type -1, in three sizes.
             (0xff, data) if data.len() == 4 => to_nanos(number(data), 0),
@@ -210,31 +210,31 @@ fn time(mut cursor: Cursor<'_>, moment: &Moment) -> Option<i64> {
             (0xff, data) if data.len() == 12 => to_nanos(number(&data[4..]), number(&data[..4])),
             _ => None,
         },
-        Token::Truth(_) | Token::List(_) | Token::Map(_) => None,
+        MsgpackToken::Bool(_) | MsgpackToken::List(_) | MsgpackToken::Map(_) => None,
     }
 }
 
-pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
-    let (mut cursor, mut joiner) = (Cursor { body, at: 0 }, docker::Joiner::new(&docker::FLUENT));
+pub(super) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> Result<(), ProtocolError> {
+    let (mut cursor, mut joiner) = (MsgpackCursor { body, at: 0 }, docker::PartialLineJoiner::new(&docker::FLUENT));
     while cursor.at < body.len() {
         let cut =
-            || ProtocolError::Damaged { encoding: "Fluent forward", what: "the last message is truncated".to_owned() };
+            || ProtocolError::Corrupt { encoding: "Fluent forward", what: "the last message is truncated".to_owned() };
         let message = cursor.value().ok_or_else(cut)?;
-        match Message::read(message) {
-            Some(message) => message.take(body, &mut joiner, gather)?,
+        match ForwardMessage::read(message) {
+            Some(message) => message.take(body, &mut joiner, collector)?,
             // A heartbeat.
-            None if message.peek() == Some(Token::Nil) => {}
-            None => gather.take(Ok(unreadable(&body.slice(message.at..cursor.at), NO_MESSAGE))).map(drop)?,
+            None if message.peek() == Some(MsgpackToken::Nil) => {}
+            None => collector.add(Ok(unreadable(&body.slice(message.at..cursor.at), INVALID_MESSAGE))).map(drop)?,
         }
     }
-    joiner.finish(gather)
+    joiner.finish(collector)
 }
 
 /// Decodes a complete message with a single record, as Docker sends them.
 pub(super) fn single_record(message: &[u8]) -> Option<RawRecord> {
     let body = Bytes::copy_from_slice(message);
-    let message = Message::read(Cursor { body: &body, at: 0 }).filter(|message| message.mode == Mode::Single)?;
-    entry(&mut Cursor { body: &body.slice_ref(message.entries), at: 0 }, &Moment::utc(0))
+    let message = ForwardMessage::read(MsgpackCursor { body: &body, at: 0 }).filter(|message| message.mode == ForwardMode::Single)?;
+    entry(&mut MsgpackCursor { body: &body.slice_ref(message.entries), at: 0 }, &TimeContext::utc(0))
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
@@ -243,7 +243,7 @@ fn encode(value: &impl Serialize) -> Vec<u8> {
 
 /// How a listener should process a message.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Handling {
+pub enum MessageHandling {
     /// Batch it with neighbouring messages.
     Batched,
     /// Store it separately, then respond with these bytes.
@@ -253,14 +253,14 @@ pub enum Handling {
 }
 
 /// Determines how to process a complete message.
-pub fn handling(message: &[u8]) -> Handling {
+pub fn handling(message: &[u8]) -> MessageHandling {
     if message.len() > STREAM_BATCH_BYTES {
-        return Handling::InPieces;
+        return MessageHandling::InPieces;
     }
     let body = Bytes::copy_from_slice(message);
-    match Message::read(Cursor { body: &body, at: 0 }).map(|message| message.options).unwrap_or_default() {
-        Options { compression: Some(_), has_logs: true, .. } => Handling::InPieces,
-        Options { ack, .. } => ack.map_or(Handling::Batched, Handling::Acknowledged),
+    match ForwardMessage::read(MsgpackCursor { body: &body, at: 0 }).map(|message| message.options).unwrap_or_default() {
+        ForwardOptions { compression: Some(_), has_logs: true, .. } => MessageHandling::InPieces,
+        ForwardOptions { ack, .. } => ack.map_or(MessageHandling::Batched, MessageHandling::Acknowledged),
     }
 }
 
@@ -282,8 +282,8 @@ pub struct Ping {
 impl Ping {
     /// Returns `None` if the message is not a PING.
     pub fn read(message: &Bytes) -> Option<Self> {
-        let mut cursor = Cursor { body: message, at: 0 };
-        (cursor.next()? == Token::List(6) && cursor.bytes()? == "PING").then_some(())?;
+        let mut cursor = MsgpackCursor { body: message, at: 0 };
+        (cursor.next()? == MsgpackToken::List(6) && cursor.bytes()? == "PING").then_some(())?;
         Some(Self { host: cursor.bytes()?, salt: cursor.bytes()?, digest: cursor.bytes()? })
     }
 }

@@ -57,7 +57,7 @@ impl Framer {
     /// If the framing is invalid and the stream cannot be resynchronized.
     pub fn next(&mut self, bytes: &[u8]) -> Result<Option<usize>, ProtocolError> {
         let length = match self.framing {
-            Framing::Syslog => match syslog::counted(bytes) {
+            Framing::Syslog => match syslog::octet_counted(bytes) {
                 Some(message) => Some(message.end).filter(|end| *end <= bytes.len()),
                 None => self.lines(bytes),
             },
@@ -132,7 +132,7 @@ impl Framer {
     fn value(&mut self, bytes: &[u8]) -> Result<Option<usize>, ProtocolError> {
         if !matches!(bytes.first(), None | Some(0x90..=0x9f | 0xdc | 0xdd | 0xc0)) {
             let what = "expected a MessagePack array; JSON is not supported".to_owned();
-            return Err(ProtocolError::Damaged { encoding: "Fluent forward", what });
+            return Err(ProtocolError::Corrupt { encoding: "Fluent forward", what });
         }
         Ok(msgpack::skip(bytes, &mut self.seen, &mut self.open).map(|()| self.seen))
     }

@@ -18,28 +18,28 @@ use millpond_base::limits::{GELF_CHUNKS_BYTES, GELF_CHUNKS_MAX, GELF_CHUNKS_WITH
 use millpond_base::record::Text;
 
 use super::document::{self, each_document, take_time};
-use super::gather::Gather;
-use super::{BodyKind, Encoding, Framer, Framing, ProtocolError, RefusalReason, inflate, judge};
+use super::collector::RecordCollector;
+use super::{BodyKind, ContentEncoding, Framer, Framing, ProtocolError, RejectionReason, decompress, validate};
 use crate::json::Document;
 use crate::normalize::RawRecord;
 
 /// The memory charged per chunk in addition to its data.
 const CHUNK_OVERHEAD: usize = 512;
 
-fn found(mut message: Document, gather: &Gather<'_>) -> Result<RawRecord, RefusalReason> {
+fn raw_record(mut message: Document, collector: &RecordCollector<'_>) -> Result<RawRecord, RejectionReason> {
     let text = ["short_message", "message", "full_message"].into_iter().find(|name| message.get(name).is_some());
     // If there is no message field, the whole object becomes the line.
-    let text = text.or(gather.preset.lenient.then_some("message")).ok_or(RefusalReason::Missing("short_message"))?;
+    let text = text.or(collector.options.lenient.then_some("message")).ok_or(RejectionReason::Missing("short_message"))?;
     message.take("version");
-    let (time, host) = (take_time(&mut message, "timestamp", gather.moment()), message.take_text("host"));
+    let (time, host) = (take_time(&mut message, "timestamp", collector.time_context()), message.take_text("host"));
     let facility = message.0.iter().find(|(name, _)| matches!(name.as_bytes(), b"facility" | b"_facility"));
     let service = facility.map(|(_, value)| value.text.clone());
     let unread = message.get("timestamp").cloned();
-    let mut found = RawRecord { service, ..RawRecord::of_member(message, text, time) };
+    let mut raw_record = RawRecord { service, ..RawRecord::of_member(message, text, time) };
     if let Some(written) = unread {
-        found.invalid_time(written);
+        raw_record.invalid_time(written);
     }
-    for fields in [&mut found.fields, &mut found.in_text] {
+    for fields in [&mut raw_record.fields, &mut raw_record.embedded_fields] {
         let has_level = fields.iter().any(|(name, _)| name.as_bytes() == b"level");
         for (name, _) in fields {
             if let Some(bare) =
@@ -49,14 +49,14 @@ fn found(mut message: Document, gather: &Gather<'_>) -> Result<RawRecord, Refusa
             }
         }
     }
-    found.label("host", host);
-    Ok(found)
+    raw_record.label("host", host);
+    Ok(raw_record)
 }
 
-pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
-    if !gather.preset.lenient && memchr::memchr(0, body).is_none() {
+pub(super) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> Result<(), ProtocolError> {
+    if !collector.options.lenient && memchr::memchr(0, body).is_none() {
         return each_document(body, |message| {
-            gather.take(message.and_then(|message| found(message, gather))).map(drop)
+            collector.add(message.and_then(|message| raw_record(message, collector))).map(drop)
         });
     }
     let (mut framer, mut rest) = (Framer::new(Framing::Gelf), &body[..]);
@@ -68,13 +68,13 @@ pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), Protoc
             continue;
         }
         let message = body.slice_ref(message);
-        let found = match document::read(&message) {
-            Err(why) if gather.preset.lenient => {
-                Ok(RawRecord::unreadable(judge::text(&message, 0..message.len()), why))
+        let raw_record = match document::read(&message) {
+            Err(why) if collector.options.lenient => {
+                Ok(RawRecord::unreadable(validate::text(&message, 0..message.len()), why))
             }
-            read => read.and_then(|document| found(document, gather)),
+            read => read.and_then(|document| raw_record(document, collector)),
         };
-        gather.take(found).map(drop)?;
+        collector.add(raw_record).map(drop)?;
     }
     Ok(())
 }
@@ -82,21 +82,21 @@ pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), Protoc
 type MessageId = (IpAddr, [u8; 8]);
 
 #[derive(Debug)]
-struct Begun {
+struct PartialMessage {
     since: Duration,
     chunks: BTreeMap<u8, Bytes>,
 }
 
 /// Reassembles GELF messages from the datagrams of one listener.
 #[derive(Debug, Default)]
-pub struct GelfDatagrams {
-    begun: BTreeMap<MessageId, Begun>,
+pub struct GelfReassembler {
+    partial: BTreeMap<MessageId, PartialMessage>,
     by_age: std::collections::BTreeSet<(Duration, MessageId)>,
     bytes: usize,
     lost: u64,
 }
 
-impl GelfDatagrams {
+impl GelfReassembler {
     /// Adds a datagram. If that completes a message, returns it decompressed and zero-terminated, as in a stream.
     ///
     /// # Errors
@@ -114,17 +114,17 @@ impl GelfDatagrams {
         };
         let Some(whole) = whole else { return Ok(None) };
         let encoding = match whole[..] {
-            [0x1f, 0x8b, ..] => Encoding::Gzip,
-            [0x78, ..] => Encoding::Deflate,
-            _ => Encoding::Identity,
+            [0x1f, 0x8b, ..] => ContentEncoding::Gzip,
+            [0x78, ..] => ContentEncoding::Deflate,
+            _ => ContentEncoding::Identity,
         };
         let mut left = READ_BYTES_MAX;
-        let mut room = |more| left.checked_sub(more).map(|rest| left = rest).is_some();
-        match inflate(BodyKind::Gelf, encoding, whole.into(), &mut room) {
-            Err(ProtocolError::NoRoom) => {
+        let mut reserve_memory = |more| left.checked_sub(more).map(|rest| left = rest).is_some();
+        match inflate(BodyKind::Gelf, encoding, whole.into(), &mut reserve_memory) {
+            Err(ProtocolError::OutOfMemory) => {
                 Err(ProtocolError::TooLarge { what: "bytes in a message", bound: READ_BYTES_MAX })
             }
-            inflated => Ok(Some([&inflated?[..], b"\0"].concat())),
+            decompressed => Ok(Some([&decompressed?[..], b"\0"].concat())),
         }
     }
 
@@ -134,24 +134,24 @@ impl GelfDatagrams {
     }
 
     fn join(&mut self, now: Duration, from: IpAddr, chunk: &[u8]) -> Result<Option<Vec<u8>>, ProtocolError> {
-        let head = chunk
+        let header = chunk
             .split_first_chunk::<10>()
             .filter(|([.., number, count], _)| number < count && *count <= GELF_CHUNKS_MAX);
-        let Some((&[id @ .., number, count], data)) = head else {
-            return Err(ProtocolError::Damaged { encoding: "GELF", what: "invalid chunk header".to_owned() });
+        let Some((&[id @ .., number, count], data)) = header else {
+            return Err(ProtocolError::Corrupt { encoding: "GELF", what: "invalid chunk header".to_owned() });
         };
         let id = (from, id);
-        let begun = self.begun.entry(id).or_insert_with(|| Begun { since: now, chunks: BTreeMap::new() });
-        self.by_age.insert((begun.since, id));
-        begun.chunks.entry(number).or_insert_with(|| {
+        let partial = self.partial.entry(id).or_insert_with(|| PartialMessage { since: now, chunks: BTreeMap::new() });
+        self.by_age.insert((partial.since, id));
+        partial.chunks.entry(number).or_insert_with(|| {
             self.bytes += data.len() + CHUNK_OVERHEAD;
             Bytes::copy_from_slice(data)
         });
-        Ok(begun.chunks.keys().copied().eq(0..count).then(|| self.end(id).concat()))
+        Ok(partial.chunks.keys().copied().eq(0..count).then(|| self.end(id).concat()))
     }
 
     fn end(&mut self, id: MessageId) -> Vec<Bytes> {
-        let Some(Begun { since, chunks }) = self.begun.remove(&id) else { return Vec::new() };
+        let Some(PartialMessage { since, chunks }) = self.partial.remove(&id) else { return Vec::new() };
         self.by_age.remove(&(since, id));
         self.bytes -= chunks.values().map(|data| data.len() + CHUNK_OVERHEAD).sum::<usize>();
         chunks.into_values().collect()

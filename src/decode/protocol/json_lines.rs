@@ -4,12 +4,12 @@
 
 use bytes::Bytes;
 
-use super::gather::Gather;
+use super::collector::RecordCollector;
 use super::{ProtocolError, document};
 use crate::encoding;
 use crate::normalize::RawRecord;
 
-pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
+pub(super) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> Result<(), ProtocolError> {
     let mut start = 0;
     for end in memchr::memchr2_iter(b'\n', 0, body).chain([body.len()]) {
         let line = body.slice(std::mem::replace(&mut start, end + 1)..end);
@@ -17,10 +17,10 @@ pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), Protoc
             continue;
         }
         let record = match document::read(&line) {
-            Ok(document) => RawRecord::of_document(document, None, gather.moment()),
+            Ok(document) => RawRecord::of_document(document, None, collector.time_context()),
             Err(why) => RawRecord::unreadable(encoding::text(&line), why),
         };
-        gather.take(Ok(record)).map(drop)?;
+        collector.add(Ok(record)).map(drop)?;
     }
     Ok(())
 }

@@ -24,7 +24,7 @@ impl std::error::Error for LabelTextError {}
 
 /// Parses a label string into its pairs, in order. A trailing comma is allowed, as in Loki.
 pub fn parse_labels(text: &str) -> Result<Vec<(&str, Cow<'_, str>)>, LabelTextError> {
-    let mut cursor = Cursor { text, at: 0 };
+    let mut cursor = LabelParser { text, at: 0 };
     let mut pairs = Vec::with_capacity(8);
     cursor.expect(b'{', "{")?;
     while cursor.peek() != Some(b'}') {
@@ -45,12 +45,12 @@ pub fn parse_labels(text: &str) -> Result<Vec<(&str, Cow<'_, str>)>, LabelTextEr
     }
 }
 
-struct Cursor<'a> {
+struct LabelParser<'a> {
     text: &'a str,
     at: usize,
 }
 
-impl<'a> Cursor<'a> {
+impl<'a> LabelParser<'a> {
     fn error(&self, expected: &'static str) -> LabelTextError {
         LabelTextError { at: self.at, expected }
     }
@@ -153,15 +153,15 @@ impl<'a> Cursor<'a> {
         Ok(character)
     }
 
-    /// Parses a numeric escape of `count` digits. For byte escapes, `most` is 0x7f, because higher bytes would not be valid UTF-8.
-    fn digits(&self, digits: &[u8], count: usize, radix: u32, most: u32) -> Result<char, LabelTextError> {
+    /// Parses a numeric escape of `count` digits. For byte escapes, `max` is 0x7f, because higher bytes would not be valid UTF-8.
+    fn digits(&self, digits: &[u8], count: usize, radix: u32, max: u32) -> Result<char, LabelTextError> {
         let error = self.error("an escape for a valid character");
         let mut number = 0_u32;
         for digit in digits.get(..count).ok_or(error)? {
             let digit = char::from(*digit).to_digit(radix).ok_or(error)?;
             number = number.checked_mul(radix).and_then(|number| number.checked_add(digit)).ok_or(error)?;
         }
-        if number > most {
+        if number > max {
             return Err(error);
         }
         char::from_u32(number).ok_or(error)

@@ -21,41 +21,41 @@ use millpond_base::time::parse_rfc3339;
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
-use super::judge::{self, Judge, Metadata, Stamp};
+use super::validate::{self, RecordValidator, MetadataBuilder, SentTimestamp};
 use super::label_text::parse_labels;
-use super::{Acceptance, BodyPosition, Intake, ProtocolError, RefusalReason};
+use super::{TimestampBounds, BodyPosition, DecodedRequest, ProtocolError, RejectionReason};
 use crate::json::sanitized;
-use crate::json::{AnyText, Skip, TextIn};
+use crate::json::{JsonTextSeed, SkipValue, BorrowedTextSeed};
 
-pub(super) fn decode(body: &Bytes, acceptance: &Acceptance, lenient: bool) -> Result<Intake, ProtocolError> {
-    match read(body, Judge::new(acceptance, lenient)) {
+pub(super) fn decode(body: &Bytes, acceptance: &TimestampBounds, lenient: bool) -> Result<DecodedRequest, ProtocolError> {
+    match read(body, RecordValidator::new(acceptance, lenient)) {
         Err(error @ ProtocolError::Json { .. }) => match sanitized(body) {
-            Some(sanitized) => read(&sanitized, Judge::new(acceptance, lenient)),
+            Some(sanitized) => read(&sanitized, RecordValidator::new(acceptance, lenient)),
             None => Err(error),
         },
         read => read,
     }
 }
 
-fn read(body: &Bytes, judge: Judge<'_>) -> Result<Intake, ProtocolError> {
-    let mut reading = Reading { judge, body, stopped: None };
+fn read(body: &Bytes, validator: RecordValidator<'_>) -> Result<DecodedRequest, ProtocolError> {
+    let mut decoder = PushDecoder { validator, body, stopped: None };
     let mut deserializer = serde_json::Deserializer::from_slice(body);
-    let read = Push(&mut reading).deserialize(&mut deserializer).and_then(|()| deserializer.end());
-    match (reading.stopped, read) {
+    let read = PushVisitor(&mut decoder).deserialize(&mut deserializer).and_then(|()| deserializer.end());
+    match (decoder.stopped, read) {
         (Some(stopped), _) => Err(stopped),
         (None, Err(error)) => Err(ProtocolError::Json { what: error.to_string() }),
-        (None, Ok(())) => Ok(reading.judge.finish()),
+        (None, Ok(())) => Ok(decoder.validator.finish()),
     }
 }
 
-struct Reading<'a> {
-    judge: Judge<'a>,
+struct PushDecoder<'a> {
+    validator: RecordValidator<'a>,
     body: &'a Bytes,
     /// The error that stopped decoding, if it was not a JSON error.
     stopped: Option<ProtocolError>,
 }
 
-impl Reading<'_> {
+impl PushDecoder<'_> {
     /// Saves a [`ProtocolError`] and converts it to a serde error, which cannot carry it.
     fn stop<T, E: Error>(&mut self, result: Result<T, ProtocolError>) -> Result<T, E> {
         result.map_err(|error| {
@@ -66,8 +66,8 @@ impl Reading<'_> {
     }
 
     /// Returns a seed that reads any value as text, at this nesting depth.
-    fn text(&self, depth: usize) -> AnyText<'_> {
-        AnyText { body: self.body, depth }
+    fn text(&self, depth: usize) -> JsonTextSeed<'_> {
+        JsonTextSeed { body: self.body, depth }
     }
 }
 
@@ -112,11 +112,11 @@ impl<'de, S: DeserializeSeed<'de>> Visitor<'de> for Nullable<S> {
 }
 
 /// Visits the top-level object.
-struct Push<'r, 'a>(&'r mut Reading<'a>);
+struct PushVisitor<'r, 'a>(&'r mut PushDecoder<'a>);
 
-seed!(Push, (), deserialize_map);
+seed!(PushVisitor, (), deserialize_map);
 
-impl<'de> Visitor<'de> for Push<'_, '_> {
+impl<'de> Visitor<'de> for PushVisitor<'_, '_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -128,9 +128,9 @@ impl<'de> Visitor<'de> for Push<'_, '_> {
         while let Some(name) = fields.next_key::<Name<'_>>()? {
             if name.0 == "streams" {
                 has_streams = true;
-                fields.next_value_seed(Nullable(Streams(self.0)))?;
+                fields.next_value_seed(Nullable(StreamsVisitor(self.0)))?;
             } else {
-                fields.next_value_seed(Skip { depth: 1 })?;
+                fields.next_value_seed(SkipValue { depth: 1 })?;
             }
         }
         if has_streams { Ok(()) } else { Err(Error::missing_field("streams")) }
@@ -140,11 +140,11 @@ impl<'de> Visitor<'de> for Push<'_, '_> {
 #[derive(Deserialize)]
 struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
 
-struct Streams<'r, 'a>(&'r mut Reading<'a>);
+struct StreamsVisitor<'r, 'a>(&'r mut PushDecoder<'a>);
 
-seed!(Streams, (), deserialize_seq);
+seed!(StreamsVisitor, (), deserialize_seq);
 
-impl<'de> Visitor<'de> for Streams<'_, '_> {
+impl<'de> Visitor<'de> for StreamsVisitor<'_, '_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -152,10 +152,10 @@ impl<'de> Visitor<'de> for Streams<'_, '_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut streams: A) -> Result<(), A::Error> {
-        while let Some(stream) = streams.next_element_seed(Nullable(Stream(&mut *self.0)))? {
+        while let Some(stream) = streams.next_element_seed(Nullable(StreamVisitor(&mut *self.0)))? {
             if stream.is_none() {
                 // A null stream still gets a number, so that errors refer to later streams by their position in the body.
-                let numbered = self.0.judge.stream();
+                let numbered = self.0.validator.stream();
                 self.0.stop::<_, A::Error>(numbered)?;
             }
         }
@@ -163,11 +163,11 @@ impl<'de> Visitor<'de> for Streams<'_, '_> {
     }
 }
 
-struct Stream<'r, 'a>(&'r mut Reading<'a>);
+struct StreamVisitor<'r, 'a>(&'r mut PushDecoder<'a>);
 
-seed!(Stream, (), deserialize_map);
+seed!(StreamVisitor, (), deserialize_map);
 
-impl<'de> Visitor<'de> for Stream<'_, '_> {
+impl<'de> Visitor<'de> for StreamVisitor<'_, '_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -175,16 +175,16 @@ impl<'de> Visitor<'de> for Stream<'_, '_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
-        let reading = self.0;
-        let numbered = reading.judge.stream();
-        let stream = reading.stop(numbered)?;
-        let (mut labels, mut has_values) = (judge::labels::<&str, &str>(&[]).map_err(|reason| (reason, None)), false);
-        let mut records = Records { stream, read: 0, accepted: Vec::new() };
+        let decoder = self.0;
+        let numbered = decoder.validator.stream();
+        let stream = decoder.stop(numbered)?;
+        let (mut labels, mut has_values) = (validate::labels::<&str, &str>(&[]).map_err(|reason| (reason, None)), false);
+        let mut records = PendingRecords { stream, read: 0, accepted: Vec::new() };
         while let Some(name) = fields.next_key::<Name<'_>>()? {
             match &*name.0 {
                 "stream" => {
-                    let pairs = fields.next_value_seed(Fields { body: reading.body, depth: 3 })?;
-                    labels = judge::labels(&pairs).map_err(|reason| (reason, None));
+                    let pairs = fields.next_value_seed(FieldsVisitor { body: decoder.body, depth: 3 })?;
+                    labels = validate::labels(&pairs).map_err(|reason| (reason, None));
                 }
                 "labels" => {
                     if let Some(Name(text)) = fields.next_value()? {
@@ -194,39 +194,39 @@ impl<'de> Visitor<'de> for Stream<'_, '_> {
                 name @ ("values" | "entries") => {
                     has_values = true;
                     let tuples = name == "values";
-                    fields.next_value_seed(Nullable(List { reading, records: &mut records, tuples }))?;
+                    fields.next_value_seed(Nullable(EntriesVisitor { decoder, records: &mut records, tuples }))?;
                 }
-                _ => fields.next_value_seed(Skip { depth: 3 })?,
+                _ => fields.next_value_seed(SkipValue { depth: 3 })?,
             }
         }
         if !has_values {
             return Err(Error::missing_field("values"));
         }
-        reading.judge.close(stream, labels, records.accepted);
+        decoder.validator.finish_stream(stream, labels, records.accepted);
         Ok(())
     }
 }
 
-fn labels_of_text(text: &str) -> Result<Labels, (RefusalReason, Option<usize>)> {
-    let pairs = parse_labels(text).map_err(|error| (RefusalReason::InvalidLabels, Some(error.at + 1)))?;
-    judge::labels(&pairs).map_err(|reason| (reason, None))
+fn labels_of_text(text: &str) -> Result<Labels, (RejectionReason, Option<usize>)> {
+    let pairs = parse_labels(text).map_err(|error| (RejectionReason::InvalidLabels, Some(error.at + 1)))?;
+    validate::labels(&pairs).map_err(|reason| (reason, None))
 }
 
 /// The records of the current stream.
-struct Records {
+struct PendingRecords {
     stream: usize,
     read: usize,
     accepted: Vec<Record>,
 }
 
 /// Visits the `values` or `entries` array.
-struct List<'r, 'a, 's> {
-    reading: &'r mut Reading<'a>,
-    records: &'s mut Records,
+struct EntriesVisitor<'r, 'a, 's> {
+    decoder: &'r mut PushDecoder<'a>,
+    records: &'s mut PendingRecords,
     tuples: bool,
 }
 
-impl<'de> DeserializeSeed<'de> for List<'_, '_, '_> {
+impl<'de> DeserializeSeed<'de> for EntriesVisitor<'_, '_, '_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
@@ -234,7 +234,7 @@ impl<'de> DeserializeSeed<'de> for List<'_, '_, '_> {
     }
 }
 
-impl<'de> Visitor<'de> for List<'_, '_, '_> {
+impl<'de> Visitor<'de> for EntriesVisitor<'_, '_, '_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -242,43 +242,43 @@ impl<'de> Visitor<'de> for List<'_, '_, '_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
-        let Self { reading, records, tuples } = self;
+        let Self { decoder, records, tuples } = self;
         loop {
             let found = if tuples {
-                entries.next_element_seed(Nullable(Tuple(&mut *reading)))?
+                entries.next_element_seed(Nullable(TupleVisitor(&mut *decoder)))?
             } else {
-                entries.next_element_seed(Nullable(Entry(&mut *reading)))?
+                entries.next_element_seed(Nullable(EntryVisitor(&mut *decoder)))?
             };
             let Some(entry) = found else { return Ok(()) };
             records.read += 1;
             let Some((stamp, line, metadata)) = entry else { continue };
             let at = BodyPosition::Entry { stream: records.stream, entry: records.read };
-            let judged = reading.judge.record(at, stamp, line, metadata);
-            records.accepted.extend(reading.stop(judged)?);
+            let validated = decoder.validator.record(at, stamp, line, metadata);
+            records.accepted.extend(decoder.stop(validated)?);
         }
     }
 }
 
-type RawRecord = (Stamp, Text, Metadata);
+type ParsedEntry = (SentTimestamp, Text, MetadataBuilder);
 
 /// Visits `["<ns>", "line"]`, with an optional metadata object as the third item.
-struct Tuple<'r, 'a>(&'r mut Reading<'a>);
+struct TupleVisitor<'r, 'a>(&'r mut PushDecoder<'a>);
 
-seed!(Tuple, RawRecord, deserialize_seq);
+seed!(TupleVisitor, ParsedEntry, deserialize_seq);
 
-impl<'de> Visitor<'de> for Tuple<'_, '_> {
-    type Value = RawRecord;
+impl<'de> Visitor<'de> for TupleVisitor<'_, '_> {
+    type Value = ParsedEntry;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an entry: [\"<nanoseconds>\", \"line\"] or [\"<nanoseconds>\", \"line\", {metadata}]")
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<RawRecord, A::Error> {
-        let nanos = items.next_element_seed(Nanos)?.ok_or_else(|| Error::invalid_length(0, &self))?;
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<ParsedEntry, A::Error> {
+        let nanos = items.next_element_seed(NanosVisitor)?.ok_or_else(|| Error::invalid_length(0, &self))?;
         let line = items.next_element_seed(self.0.text(5))?;
         let line = line.ok_or_else(|| Error::invalid_length(1, &self))?.map_or_else(Text::default, |line| line.text);
-        let metadata = items.next_element_seed(Fields { body: self.0.body, depth: 5 })?.unwrap_or_default();
-        if items.next_element_seed(Skip { depth: 6 })?.is_some() {
+        let metadata = items.next_element_seed(FieldsVisitor { body: self.0.body, depth: 5 })?.unwrap_or_default();
+        if items.next_element_seed(SkipValue { depth: 6 })?.is_some() {
             return Err(Error::invalid_length(4, &self));
         }
         Ok((nanos, line, metadata_of(metadata)))
@@ -286,57 +286,57 @@ impl<'de> Visitor<'de> for Tuple<'_, '_> {
 }
 
 /// Visits a string of integer nanoseconds. Any other scalar rejects only its own record.
-struct Nanos;
+struct NanosVisitor;
 
-impl<'de> DeserializeSeed<'de> for Nanos {
-    type Value = Stamp;
+impl<'de> DeserializeSeed<'de> for NanosVisitor {
+    type Value = SentTimestamp;
 
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Stamp, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<SentTimestamp, D::Error> {
         deserializer.deserialize_any(self)
     }
 }
 
-impl Visitor<'_> for Nanos {
-    type Value = Stamp;
+impl Visitor<'_> for NanosVisitor {
+    type Value = SentTimestamp;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the timestamp, nanoseconds in a string")
     }
 
-    fn visit_str<E: Error>(self, text: &str) -> Result<Stamp, E> {
-        Ok(text.parse().map_or(Stamp::Bad(RefusalReason::InvalidTimestamp), Stamp::Nanos))
+    fn visit_str<E: Error>(self, text: &str) -> Result<SentTimestamp, E> {
+        Ok(text.parse().map_or(SentTimestamp::Bad(RejectionReason::InvalidTimestamp), SentTimestamp::Nanos))
     }
 
-    fn visit_i64<E: Error>(self, _: i64) -> Result<Stamp, E> {
-        Ok(Stamp::Bad(RefusalReason::InvalidTimestamp))
+    fn visit_i64<E: Error>(self, _: i64) -> Result<SentTimestamp, E> {
+        Ok(SentTimestamp::Bad(RejectionReason::InvalidTimestamp))
     }
 
-    fn visit_u64<E: Error>(self, _: u64) -> Result<Stamp, E> {
-        Ok(Stamp::Bad(RefusalReason::InvalidTimestamp))
+    fn visit_u64<E: Error>(self, _: u64) -> Result<SentTimestamp, E> {
+        Ok(SentTimestamp::Bad(RejectionReason::InvalidTimestamp))
     }
 
-    fn visit_f64<E: Error>(self, _: f64) -> Result<Stamp, E> {
-        Ok(Stamp::Bad(RefusalReason::InvalidTimestamp))
+    fn visit_f64<E: Error>(self, _: f64) -> Result<SentTimestamp, E> {
+        Ok(SentTimestamp::Bad(RejectionReason::InvalidTimestamp))
     }
 
-    fn visit_unit<E: Error>(self) -> Result<Stamp, E> {
-        Ok(Stamp::Bad(RefusalReason::MissingTimestamp))
+    fn visit_unit<E: Error>(self) -> Result<SentTimestamp, E> {
+        Ok(SentTimestamp::Bad(RejectionReason::MissingTimestamp))
     }
 }
 
-fn metadata_of(fields: Vec<(Text, Text)>) -> Metadata {
-    let mut metadata = Metadata::default();
+fn metadata_of(fields: Vec<(Text, Text)>) -> MetadataBuilder {
+    let mut metadata = MetadataBuilder::default();
     fields.into_iter().for_each(|(name, value)| metadata.push(name, value));
     metadata
 }
 
 /// Visits an object of labels or metadata, preserving order. Null values are omitted.
-struct Fields<'a> {
+struct FieldsVisitor<'a> {
     body: &'a Bytes,
     depth: usize,
 }
 
-impl<'de> DeserializeSeed<'de> for Fields<'_> {
+impl<'de> DeserializeSeed<'de> for FieldsVisitor<'_> {
     type Value = Vec<(Text, Text)>;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
@@ -344,7 +344,7 @@ impl<'de> DeserializeSeed<'de> for Fields<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Fields<'_> {
+impl<'de> Visitor<'de> for FieldsVisitor<'_> {
     type Value = Vec<(Text, Text)>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -358,7 +358,7 @@ impl<'de> Visitor<'de> for Fields<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Self::Value, A::Error> {
         let mut found = Vec::new();
         let (name_in, any) =
-            (TextIn { body: self.body, expected: "a name" }, AnyText { body: self.body, depth: self.depth });
+            (BorrowedTextSeed { body: self.body, expected: "a name" }, JsonTextSeed { body: self.body, depth: self.depth });
         while let Some(name) = fields.next_key_seed(name_in)? {
             // One field over the limit is enough for validation to reject them.
             if let Some(value) = fields.next_value_seed(any)?.filter(|_| found.len() <= METADATA_FIELDS_MAX) {
@@ -370,33 +370,33 @@ impl<'de> Visitor<'de> for Fields<'_> {
 }
 
 /// Visits `{"ts": "<RFC 3339>", "line": "line"}`.
-struct Entry<'r, 'a>(&'r mut Reading<'a>);
+struct EntryVisitor<'r, 'a>(&'r mut PushDecoder<'a>);
 
-seed!(Entry, RawRecord, deserialize_map);
+seed!(EntryVisitor, ParsedEntry, deserialize_map);
 
-impl<'de> Visitor<'de> for Entry<'_, '_> {
-    type Value = RawRecord;
+impl<'de> Visitor<'de> for EntryVisitor<'_, '_> {
+    type Value = ParsedEntry;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an entry: {\"ts\": \"<RFC 3339>\", \"line\": \"line\"}")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<RawRecord, A::Error> {
-        let mut stamp = Stamp::Bad(RefusalReason::MissingTimestamp);
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<ParsedEntry, A::Error> {
+        let mut stamp = SentTimestamp::Bad(RejectionReason::MissingTimestamp);
         let mut line = Text::default();
-        let mut metadata = Metadata::default();
+        let mut metadata = MetadataBuilder::default();
         while let Some(name) = fields.next_key::<Name<'_>>()? {
             match &*name.0 {
                 "ts" | "timestamp" => {
                     if let Some(Name(text)) = fields.next_value()? {
-                        stamp = parse_rfc3339(&text).map_or(Stamp::Bad(RefusalReason::InvalidTimestamp), Stamp::At);
+                        stamp = parse_rfc3339(&text).map_or(SentTimestamp::Bad(RejectionReason::InvalidTimestamp), SentTimestamp::At);
                     }
                 }
                 "line" => line = fields.next_value_seed(self.0.text(5))?.map_or_else(Text::default, |line| line.text),
                 "structuredMetadata" => {
-                    metadata = metadata_of(fields.next_value_seed(Fields { body: self.0.body, depth: 5 })?);
+                    metadata = metadata_of(fields.next_value_seed(FieldsVisitor { body: self.0.body, depth: 5 })?);
                 }
-                _ => fields.next_value_seed(Skip { depth: 5 })?,
+                _ => fields.next_value_seed(SkipValue { depth: 5 })?,
             }
         }
         Ok((stamp, line, metadata))
@@ -407,8 +407,8 @@ impl<'de> Visitor<'de> for Entry<'_, '_> {
 mod tests {
     use super::*;
 
-    fn decoded(body: &'static str) -> Intake {
-        decode(&body.into(), &Acceptance { now: 0, latest: 0, oldest: None }, false).unwrap()
+    fn decoded(body: &'static str) -> DecodedRequest {
+        decode(&body.into(), &TimestampBounds { now: 0, latest: 0, oldest: None }, false).unwrap()
     }
 
     #[test]
@@ -424,16 +424,16 @@ mod tests {
                 1,
             ),
         ] {
-            let intake = decoded(body);
-            assert_eq!((intake.accepted, intake.refusals.total()), (accepted, 0), "{body}");
+            let request = decoded(body);
+            assert_eq!((request.accepted, request.refusals.total()), (accepted, 0), "{body}");
         }
     }
 
     #[test]
     fn null_timestamp_rejects_its_record_and_reports_its_position() {
-        let intake = decoded(r#"{"streams":[null,{"labels":"{a=\"b\"}","entries":[null,{"ts":null,"line":"x"}]}]}"#);
-        let refusal = &intake.refusals.named[0];
+        let request = decoded(r#"{"streams":[null,{"labels":"{a=\"b\"}","entries":[null,{"ts":null,"line":"x"}]}]}"#);
+        let refusal = &request.refusals.listed[0];
         assert_eq!(refusal.at, BodyPosition::Entry { stream: 2, entry: 2 });
-        assert_eq!(refusal.reason, RefusalReason::MissingTimestamp);
+        assert_eq!(refusal.reason, RejectionReason::MissingTimestamp);
     }
 }

@@ -18,26 +18,26 @@ use millpond_base::limits::REQUEST_RECORDS_MAX;
 use millpond_base::record::{Record, Text};
 use millpond_base::time::to_nanos;
 
-use super::judge::{self, Judge, Metadata, Stamp};
+use super::validate::{self, RecordValidator, MetadataBuilder, SentTimestamp};
 use super::label_text::parse_labels;
-use super::wire::{Fields, bytes, number};
-use super::{BodyPosition, Intake, ProtocolError, RefusalReason};
+use super::wire::{ProtobufFields, bytes, number};
+use super::{BodyPosition, DecodedRequest, ProtocolError, RejectionReason};
 
-pub(super) fn decode(body: &Bytes, mut judge: Judge<'_>) -> Result<Intake, ProtocolError> {
+pub(super) fn decode(body: &Bytes, mut validator: RecordValidator<'_>) -> Result<DecodedRequest, ProtocolError> {
     let message = 0..body.len();
-    for field in Fields::new(body, message.clone()) {
+    for field in ProtobufFields::new(body, message.clone()) {
         if let (1, value) = field? {
-            stream(&mut judge, body, bytes(value, &message)?)?;
+            stream(&mut validator, body, bytes(value, &message)?)?;
         }
     }
-    Ok(judge.finish())
+    Ok(validator.finish())
 }
 
 /// Decodes one stream in two passes, because the labels may come after the entries.
-fn stream(judge: &mut Judge<'_>, body: &Bytes, message: Range<usize>) -> Result<(), ProtocolError> {
-    let stream = judge.stream()?;
+fn stream(validator: &mut RecordValidator<'_>, body: &Bytes, message: Range<usize>) -> Result<(), ProtocolError> {
+    let stream = validator.stream()?;
     let (mut text, mut entries) = (message.start..message.start, 0_usize);
-    for field in Fields::new(body, message.clone()) {
+    for field in ProtobufFields::new(body, message.clone()) {
         match field? {
             (1, value) => text = bytes(value, &message)?,
             (2, _) => entries += 1,
@@ -46,37 +46,37 @@ fn stream(judge: &mut Judge<'_>, body: &Bytes, message: Range<usize>) -> Result<
     }
     let mut records: Vec<Record> = Vec::with_capacity(entries.min(REQUEST_RECORDS_MAX));
     let mut ordinal = 0;
-    for field in Fields::new(body, message.clone()) {
+    for field in ProtobufFields::new(body, message.clone()) {
         if let (2, value) = field? {
             ordinal += 1;
             let at = BodyPosition::Entry { stream, entry: ordinal };
-            records.extend(entry(judge, body, bytes(value, &message)?, at)?);
+            records.extend(entry(validator, body, bytes(value, &message)?, at)?);
         }
     }
-    judge.close(stream, labels(judge::text(body, text).as_str()), records);
+    validator.finish_stream(stream, labels(validate::text(body, text).as_str()), records);
     Ok(())
 }
 
-fn labels(text: &str) -> Result<Labels, (RefusalReason, Option<usize>)> {
+fn labels(text: &str) -> Result<Labels, (RejectionReason, Option<usize>)> {
     // A client may omit the labels field entirely.
     let text = if text.is_empty() { "{}" } else { text };
-    let pairs = parse_labels(text).map_err(|error| (RefusalReason::InvalidLabels, Some(error.at + 1)))?;
-    judge::labels(&pairs).map_err(|reason| (reason, None))
+    let pairs = parse_labels(text).map_err(|error| (RejectionReason::InvalidLabels, Some(error.at + 1)))?;
+    validate::labels(&pairs).map_err(|reason| (reason, None))
 }
 
 fn entry(
-    judge: &mut Judge<'_>,
+    validator: &mut RecordValidator<'_>,
     body: &Bytes,
     message: Range<usize>,
     at: BodyPosition,
 ) -> Result<Option<Record>, ProtocolError> {
-    let mut stamp = Stamp::Bad(RefusalReason::MissingTimestamp);
+    let mut stamp = SentTimestamp::Bad(RejectionReason::MissingTimestamp);
     let mut line = Text::default();
-    let mut metadata = Metadata::default();
-    for field in Fields::new(body, message.clone()) {
+    let mut metadata = MetadataBuilder::default();
+    for field in ProtobufFields::new(body, message.clone()) {
         match field? {
             (1, value) => stamp = timestamp(body, bytes(value, &message)?)?,
-            (2, value) => line = judge::text(body, bytes(value, &message)?),
+            (2, value) => line = validate::text(body, bytes(value, &message)?),
             (3, value) => {
                 let (name, value) = pair(body, bytes(value, &message)?)?;
                 metadata.push(name, value);
@@ -84,27 +84,27 @@ fn entry(
             _ => {}
         }
     }
-    judge.record(at, stamp, line, metadata)
+    validator.record(at, stamp, line, metadata)
 }
 
-fn timestamp(body: &[u8], message: Range<usize>) -> Result<Stamp, ProtocolError> {
+fn timestamp(body: &[u8], message: Range<usize>) -> Result<SentTimestamp, ProtocolError> {
     let (mut seconds, mut nanos) = (0, 0);
-    for field in Fields::new(body, message.clone()) {
+    for field in ProtobufFields::new(body, message.clone()) {
         match field? {
             (1, value) => seconds = number(value, &message)?.cast_signed(),
             (2, value) => nanos = number(value, &message)?.cast_signed(),
             _ => {}
         }
     }
-    Ok(to_nanos(seconds, nanos).map_or(Stamp::Bad(RefusalReason::InvalidTimestamp), Stamp::Nanos))
+    Ok(to_nanos(seconds, nanos).map_or(SentTimestamp::Bad(RejectionReason::InvalidTimestamp), SentTimestamp::Nanos))
 }
 
 fn pair(body: &Bytes, message: Range<usize>) -> Result<(Text, Text), ProtocolError> {
     let (mut name, mut text) = (Text::default(), Text::default());
-    for field in Fields::new(body, message.clone()) {
+    for field in ProtobufFields::new(body, message.clone()) {
         match field? {
-            (1, value) => name = judge::text(body, bytes(value, &message)?),
-            (2, value) => text = judge::text(body, bytes(value, &message)?),
+            (1, value) => name = validate::text(body, bytes(value, &message)?),
+            (2, value) => text = validate::text(body, bytes(value, &message)?),
             _ => {}
         }
     }

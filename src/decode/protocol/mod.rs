@@ -1,7 +1,7 @@
 //! Decodes ingest requests into records. `inflate` decompresses a body, and `decode` parses it and validates each record against `limits`.
 //!
 //! An unreadable body is a [`ProtocolError`]. In a Loki push or on the native route, a record that exceeds a limit is rejected with a
-//! [`Refusal`], and the other records are accepted. Senders of other protocols cannot handle rejections, so their records get a [`Repair`].
+//! [`RecordRejection`], and the other records are accepted. Senders of other protocols cannot handle rejections, so their records get a [`Repair`].
 //! Routing records and encoding responses are handled elsewhere.
 
 mod chunk;
@@ -11,18 +11,18 @@ mod document;
 mod elasticsearch;
 pub mod forward;
 mod framing;
-mod gather;
+mod collector;
 mod gelf;
-mod inflate;
+mod decompress;
 mod journal;
 mod json_lines;
-mod judge;
+mod validate;
 mod label_text;
 mod loki_json;
 mod loki_protobuf;
 mod msgpack;
 mod otlp;
-mod preset;
+mod options;
 mod records;
 mod splunk;
 mod streams;
@@ -34,29 +34,29 @@ use std::fmt;
 
 use bytes::Bytes;
 
-pub use self::chunk::{Chunk, Outline};
+pub use self::chunk::{FluentChunk, MessageScanner};
 pub use self::docker::OpenLines;
-pub use self::elasticsearch::{Action, Fate, Item};
+pub use self::elasticsearch::{BulkAction, BulkOutcome, BulkItem};
 pub use self::framing::{Framer, Framing};
-use self::gather::Gather;
-pub use self::gelf::GelfDatagrams;
-pub use self::inflate::{Encoding, Room, inflate};
-use self::judge::Judge;
+use self::collector::RecordCollector;
+pub use self::gelf::GelfReassembler;
+pub use self::decompress::{ContentEncoding, ReserveMemory, inflate};
+use self::validate::RecordValidator;
 pub use self::label_text::{LabelTextError, parse_labels};
-pub use self::preset::{Preset, TimeSettings};
+pub use self::options::{DecodeOptions, TimeSettings};
 use crate::normalize::Repair;
-use crate::reader::Manner;
-use millpond_base::class::Class;
+use crate::reader::InputFormat;
+use millpond_base::class::ErrorClass;
 use millpond_base::limits::{
     LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX,
-    REFUSALS_NAMED_MAX, TIMESTAMP_AHEAD_MAX,
+    REFUSALS_LISTED_MAX, TIMESTAMP_AHEAD_MAX,
 };
 use millpond_base::record::StreamRecords;
 
 /// The response header with a comma-separated list of the shards that a push wrote to.
 pub const SHARDS_HEADER: &str = "x-millpond-shards";
 
-/// The request header that makes the Loki push endpoint repair records, as other protocols do. See [`Preset::lenient`].
+/// The request header that makes the Loki push endpoint repair records, as other protocols do. See [`DecodeOptions::lenient`].
 pub const LENIENT_HEADER: &str = "x-millpond-lenient";
 
 /// Increment this whenever a body decodes to different records than in the previous release. A shard deduplicates parts by key and part
@@ -162,7 +162,7 @@ fn media_type(content_type: Option<&str>) -> Result<&str, ProtocolError> {
 
 /// The bounds that timestamps are validated against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Acceptance {
+pub struct TimestampBounds {
     /// The timestamp for records that have none, in nanoseconds since the Unix epoch.
     pub now: i64,
     /// The latest time that any correct clock could show. Timestamps may be slightly ahead of it.
@@ -173,11 +173,11 @@ pub struct Acceptance {
 
 /// The result of decoding a request body.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Intake {
+pub struct DecodedRequest {
     /// The accepted records, by stream, in the order they were sent.
     pub streams: Vec<StreamRecords>,
     /// The rejected records.
-    pub refusals: Refusals,
+    pub refusals: RecordRejections,
     /// The number of accepted records.
     pub accepted: usize,
     /// The size of the accepted lines and their original metadata.
@@ -186,17 +186,17 @@ pub struct Intake {
     pub every_record_timed: bool,
     /// A hash of the inputs other than the body that affected the result: the decoding version, and which timestamps were rejected or
     /// replaced. A retry with a different hash counts as a new request. It is 0 if the first release decodes the body to the same records.
-    pub decisions: u64,
+    pub decisions_hash: u64,
     /// Records with their own deduplication key. They count as accepted but are not in `streams`.
-    pub keyed: Vec<Keyed>,
+    pub keyed: Vec<KeyedRecord>,
     /// The per-item results, for protocols whose response lists every item.
-    pub items: Vec<Item>,
+    pub items: Vec<BulkItem>,
 }
 
 /// A record that is deduplicated by its own key, across requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Keyed {
-    /// Its index in `Intake::items`.
+pub struct KeyedRecord {
+    /// Its index in `DecodedRequest::items`.
     pub item: usize,
     pub key: String,
     /// Its stream, containing only this record.
@@ -205,18 +205,18 @@ pub struct Keyed {
 
 /// The rejected and repaired records of one body, counted by reason, with details for the first few rejections.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Refusals {
-    /// The first `REFUSALS_NAMED_MAX` rejections.
-    pub named: Vec<Refusal>,
+pub struct RecordRejections {
+    /// The first `REFUSALS_LISTED_MAX` rejections.
+    pub listed: Vec<RecordRejection>,
     /// The number of rejected records, by reason.
-    pub counts: BTreeMap<RefusalReason, usize>,
+    pub counts: BTreeMap<RejectionReason, usize>,
     /// The number of accepted records with an unparseable timestamp. They get the arrival time and keep the original as a field.
-    pub strange_times: usize,
+    pub invalid_timestamps: usize,
     /// The number of repaired records, by reason.
     pub repairs: BTreeMap<Repair, usize>,
 }
 
-impl Refusals {
+impl RecordRejections {
     /// Returns the number of rejected records.
     pub fn total(&self) -> usize {
         self.counts.values().sum()
@@ -230,7 +230,7 @@ impl Refusals {
     /// Merges the rejections from a later part of the same request. `records` is the number of records before that part.
     pub fn append(&mut self, later: Self, records: usize) {
         later.counts.into_iter().for_each(|(reason, count)| *self.counts.entry(reason).or_default() += count);
-        for mut refusal in later.named {
+        for mut refusal in later.listed {
             if let BodyPosition::Record(number) = &mut refusal.at {
                 *number += records;
             }
@@ -238,23 +238,23 @@ impl Refusals {
         }
     }
 
-    fn add(&mut self, refusal: Refusal, records: usize) {
+    fn add(&mut self, refusal: RecordRejection, records: usize) {
         *self.counts.entry(refusal.reason).or_default() += records;
-        if self.named.len() < REFUSALS_NAMED_MAX {
-            self.named.push(refusal);
+        if self.listed.len() < REFUSALS_LISTED_MAX {
+            self.listed.push(refusal);
         }
     }
 }
 
-impl fmt::Display for Refusals {
+impl fmt::Display for RecordRejections {
     /// Writes one line per listed rejection, and a note if there may be more.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{} records refused:", self.total())?;
-        for refusal in &self.named {
+        for refusal in &self.listed {
             writeln!(f, "{refusal}")?;
         }
-        if self.named.len() >= REFUSALS_NAMED_MAX {
-            writeln!(f, "only the first {REFUSALS_NAMED_MAX} are listed")?;
+        if self.listed.len() >= REFUSALS_LISTED_MAX {
+            writeln!(f, "only the first {REFUSALS_LISTED_MAX} are listed")?;
         }
         Ok(())
     }
@@ -286,14 +286,14 @@ impl fmt::Display for BodyPosition {
 
 /// A rejected record or stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct RecordRejection {
     pub at: BodyPosition,
     /// The byte position in the line or label string, starting at 1, if known.
     pub column: Option<usize>,
-    pub reason: RefusalReason,
+    pub reason: RejectionReason,
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for RecordRejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.column {
             Some(column) => write!(f, "{}, column {column}: {}", self.at, self.reason),
@@ -304,7 +304,7 @@ impl fmt::Display for Refusal {
 
 /// The reason a record was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum RefusalReason {
+pub enum RejectionReason {
     /// The record is not a valid JSON object, or is nested too deeply.
     Malformed,
     /// The protocol requires a timestamp, and there is none.
@@ -340,7 +340,7 @@ pub enum RefusalReason {
     TooManyStreams,
 }
 
-impl RefusalReason {
+impl RejectionReason {
     /// Returns the value for the `reason` metric label.
     pub fn metric(self) -> &'static str {
         match self {
@@ -365,7 +365,7 @@ impl RefusalReason {
     }
 }
 
-impl fmt::Display for RefusalReason {
+impl fmt::Display for RejectionReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Malformed => f.write_str("no JSON object that can be read"),
@@ -404,7 +404,7 @@ impl fmt::Display for RefusalReason {
 pub enum ProtocolError {
     /// The compression or framing is corrupt.
     #[error("the body is not valid {encoding}: {what}")]
-    Damaged {
+    Corrupt {
         encoding: &'static str,
         /// The decoder's error message.
         what: String,
@@ -431,13 +431,13 @@ pub enum ProtocolError {
     },
     /// The tenant exceeded its rate limit.
     #[error("tenant rate limit exceeded: resend the whole request in {seconds} s")]
-    TooFast {
+    RateLimited {
         /// The time until the request would be allowed.
         seconds: u64,
     },
     /// The node lacks the memory to decompress the body.
     #[error("the node does not have enough free memory for this request: resend the whole request later")]
-    NoRoom,
+    OutOfMemory,
     /// The required `Content-Type` header is missing.
     #[error("a push needs a Content-Type: application/json or application/x-protobuf")]
     NoContentType,
@@ -457,7 +457,7 @@ pub enum ProtocolError {
 
 /// The HTTP status for a [`ProtocolError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ErrorStatus {
     /// 400.
     Malformed,
     /// 413.
@@ -465,53 +465,53 @@ pub enum Verdict {
     /// 415.
     UnsupportedType,
     /// 429.
-    TooFast,
+    RateLimited,
     /// 503.
-    NoRoom,
+    OutOfMemory,
 }
 
 impl ProtocolError {
     /// Returns the HTTP status to respond with.
-    pub fn verdict(&self) -> Verdict {
+    pub fn status(&self) -> ErrorStatus {
         match self {
-            Self::Damaged { .. } | Self::Protobuf { .. } | Self::Json { .. } | Self::NoContentType => {
-                Verdict::Malformed
+            Self::Corrupt { .. } | Self::Protobuf { .. } | Self::Json { .. } | Self::NoContentType => {
+                ErrorStatus::Malformed
             }
-            Self::TooLarge { .. } => Verdict::TooLarge,
-            Self::TooFast { .. } => Verdict::TooFast,
-            Self::NoRoom => Verdict::NoRoom,
-            Self::UnknownContentType { .. } | Self::UnknownEncoding { .. } => Verdict::UnsupportedType,
+            Self::TooLarge { .. } => ErrorStatus::TooLarge,
+            Self::RateLimited { .. } => ErrorStatus::RateLimited,
+            Self::OutOfMemory => ErrorStatus::OutOfMemory,
+            Self::UnknownContentType { .. } | Self::UnknownEncoding { .. } => ErrorStatus::UnsupportedType,
         }
     }
 
     /// Only memory and rate limit errors are retryable.
-    pub fn class(&self) -> Class {
-        if matches!(self, Self::NoRoom | Self::TooFast { .. }) { Class::Retry } else { Class::Refuse }
+    pub fn class(&self) -> ErrorClass {
+        if matches!(self, Self::OutOfMemory | Self::RateLimited { .. }) { ErrorClass::Retry } else { ErrorClass::Refuse }
     }
 }
 
 /// Decodes a body returned by [`inflate`]. Lines that need no unescaping are slices of the body.
-pub fn decode(kind: BodyKind, body: &Bytes, acceptance: &Acceptance, preset: &Preset) -> Result<Intake, ProtocolError> {
-    let (mut gather, mut items) = (Gather::new(acceptance, preset), Vec::new());
+pub fn decode(kind: BodyKind, body: &Bytes, bounds: &TimestampBounds, options: &DecodeOptions) -> Result<DecodedRequest, ProtocolError> {
+    let (mut collector, mut items) = (RecordCollector::new(bounds, options), Vec::new());
     match kind {
-        BodyKind::LokiProtobuf => return loki_protobuf::decode(body, Judge::new(acceptance, preset.lenient)),
-        BodyKind::LokiJson => return loki_json::decode(body, acceptance, preset.lenient),
-        BodyKind::Json => return records::decode(Manner::Json, body, acceptance, preset),
-        BodyKind::Records => return records::decode(Manner::First, body, acceptance, preset),
-        BodyKind::OtlpProtobuf | BodyKind::OtlpGrpc => otlp::protobuf::decode(body, &mut gather)?,
-        BodyKind::OtlpJson => otlp::json::decode(body, &mut gather)?,
-        BodyKind::Bulk => items = elasticsearch::bulk(body, &mut gather)?,
-        BodyKind::Document => items = elasticsearch::single(body, &mut gather)?,
-        BodyKind::Splunk => splunk::events(body, &mut gather)?,
-        BodyKind::SplunkRaw => splunk::raw(body, &mut gather)?,
-        BodyKind::Datadog => datadog::decode(body, &mut gather)?,
-        BodyKind::Gelf => gelf::decode(body, &mut gather)?,
-        BodyKind::Journal => journal::decode(body, &mut gather)?,
-        BodyKind::Syslog => syslog::decode(body, &mut gather)?,
-        BodyKind::Forward => forward::decode(body, &mut gather)?,
-        BodyKind::JsonLines => json_lines::decode(body, &mut gather)?,
+        BodyKind::LokiProtobuf => return loki_protobuf::decode(body, RecordValidator::new(bounds, options.lenient)),
+        BodyKind::LokiJson => return loki_json::decode(body, bounds, options.lenient),
+        BodyKind::Json => return records::decode(InputFormat::Json, body, bounds, options),
+        BodyKind::Records => return records::decode(InputFormat::FromFirstRecord, body, bounds, options),
+        BodyKind::OtlpProtobuf | BodyKind::OtlpGrpc => otlp::protobuf::decode(body, &mut collector)?,
+        BodyKind::OtlpJson => otlp::json::decode(body, &mut collector)?,
+        BodyKind::Bulk => items = elasticsearch::bulk(body, &mut collector)?,
+        BodyKind::Document => items = elasticsearch::single(body, &mut collector)?,
+        BodyKind::Splunk => splunk::events(body, &mut collector)?,
+        BodyKind::SplunkRaw => splunk::raw(body, &mut collector)?,
+        BodyKind::Datadog => datadog::decode(body, &mut collector)?,
+        BodyKind::Gelf => gelf::decode(body, &mut collector)?,
+        BodyKind::Journal => journal::decode(body, &mut collector)?,
+        BodyKind::Syslog => syslog::decode(body, &mut collector)?,
+        BodyKind::Forward => forward::decode(body, &mut collector)?,
+        BodyKind::JsonLines => json_lines::decode(body, &mut collector)?,
     }
-    Ok(Intake { items, ..gather.finish() })
+    Ok(DecodedRequest { items, ..collector.finish() })
 }
 
 #[cfg(test)]

@@ -7,16 +7,16 @@ use millpond_base::limits::JSON_DEPTH_MAX;
 use millpond_base::record::Text;
 use rmp::Marker;
 
-use super::judge;
-use crate::json::Any;
-use crate::json::{Document, Nested};
+use super::validate;
+use crate::json::JsonText;
+use crate::json::{Document, JsonBuilder};
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Token {
+pub(super) enum MsgpackToken {
     Nil,
-    Truth(bool),
-    Whole(i128),
-    Real(f64),
+    Bool(bool),
+    Integer(i128),
+    Float(f64),
     /// A string or binary value. Senders use them interchangeably.
     Bytes(Range<usize>),
     /// An extension value: its type byte, then its data.
@@ -25,47 +25,47 @@ pub(super) enum Token {
     Map(u64),
 }
 
-impl Token {
+impl MsgpackToken {
     /// Returns the number of child values that follow.
-    pub(super) fn inner(&self) -> u64 {
+    pub(super) fn child_count(&self) -> u64 {
         match self {
             Self::List(items) => *items,
             Self::Map(pairs) => 2 * pairs,
-            Self::Nil | Self::Truth(_) | Self::Whole(_) | Self::Real(_) | Self::Bytes(_) | Self::Extension(_) => 0,
+            Self::Nil | Self::Bool(_) | Self::Integer(_) | Self::Float(_) | Self::Bytes(_) | Self::Extension(_) => 0,
         }
     }
 }
 
-/// The most bytes that [`head`] needs: a marker and a 64-bit number.
-pub(super) const HEAD_BYTES_MAX: usize = 9;
+/// The most bytes that [`token_header`] needs: a marker and a 64-bit number.
+pub(super) const TOKEN_HEADER_BYTES_MAX: usize = 9;
 
 /// Returns the token at `at` and the offset of the next one, or `None` if the input ends inside it.
-fn token(bytes: &[u8], at: usize) -> Option<(Token, usize)> {
-    head(bytes, at).filter(|(_, next)| *next <= bytes.len())
+fn token(bytes: &[u8], at: usize) -> Option<(MsgpackToken, usize)> {
+    token_header(bytes, at).filter(|(_, next)| *next <= bytes.len())
 }
 
 /// Like `token`, but the data of a string or extension may extend past the input.
 #[inline]
-pub(super) fn head(bytes: &[u8], at: usize) -> Option<(Token, usize)> {
+pub(super) fn token_header(bytes: &[u8], at: usize) -> Option<(MsgpackToken, usize)> {
     let first = at + 1;
     let number =
         |width: usize| Some(bytes.get(first..first + width)?.iter().fold(0, |all, byte| all << 8 | u64::from(*byte)));
-    let sized = |width: usize, make: &dyn Fn(u64) -> Token| Some((make(number(width)?), first + width));
-    let unsigned = |width| sized(width, &|bits| Token::Whole(bits.into()));
+    let sized = |width: usize, make: &dyn Fn(u64) -> MsgpackToken| Some((make(number(width)?), first + width));
+    let unsigned = |width| sized(width, &|bits| MsgpackToken::Integer(bits.into()));
     let signed = |width: usize| {
-        sized(width, &|bits| Token::Whole(((bits << (64 - 8 * width)).cast_signed() >> (64 - 8 * width)).into()))
+        sized(width, &|bits| MsgpackToken::Integer(((bits << (64 - 8 * width)).cast_signed() >> (64 - 8 * width)).into()))
     };
     // Reads data whose length is a `width`-byte prefix plus `more`.
-    let data = |width: usize, more: u8, make: fn(Range<usize>) -> Token| {
+    let data = |width: usize, more: u8, make: fn(Range<usize>) -> MsgpackToken| {
         let end = (first + width + usize::from(more)).checked_add(usize::try_from(number(width)?).ok()?)?;
         Some((make(first + width..end), end))
     };
     match Marker::from_u8(*bytes.get(at)?) {
-        Marker::Null | Marker::Reserved => Some((Token::Nil, first)),
-        Marker::True => Some((Token::Truth(true), first)),
-        Marker::False => Some((Token::Truth(false), first)),
-        Marker::FixPos(number) => Some((Token::Whole(number.into()), first)),
-        Marker::FixNeg(number) => Some((Token::Whole(number.into()), first)),
+        Marker::Null | Marker::Reserved => Some((MsgpackToken::Nil, first)),
+        Marker::True => Some((MsgpackToken::Bool(true), first)),
+        Marker::False => Some((MsgpackToken::Bool(false), first)),
+        Marker::FixPos(number) => Some((MsgpackToken::Integer(number.into()), first)),
+        Marker::FixNeg(number) => Some((MsgpackToken::Integer(number.into()), first)),
         Marker::U8 => unsigned(1),
         Marker::U16 => unsigned(2),
         Marker::U32 => unsigned(4),
@@ -76,27 +76,27 @@ pub(super) fn head(bytes: &[u8], at: usize) -> Option<(Token, usize)> {
         Marker::I64 => signed(8),
         // Convert through decimal text, so that 0.1 stays 0.1.
         Marker::F32 => {
-            sized(4, &|bits| Token::Real(f32::from_bits(bits as u32).to_string().parse().unwrap_or(f64::NAN)))
+            sized(4, &|bits| MsgpackToken::Float(f32::from_bits(bits as u32).to_string().parse().unwrap_or(f64::NAN)))
         }
-        Marker::F64 => sized(8, &|bits| Token::Real(f64::from_bits(bits))),
-        Marker::FixStr(length) => data(0, length, Token::Bytes),
-        Marker::Str8 | Marker::Bin8 => data(1, 0, Token::Bytes),
-        Marker::Str16 | Marker::Bin16 => data(2, 0, Token::Bytes),
-        Marker::Str32 | Marker::Bin32 => data(4, 0, Token::Bytes),
-        Marker::FixArray(items) => Some((Token::List(items.into()), first)),
-        Marker::Array16 => sized(2, &Token::List),
-        Marker::Array32 => sized(4, &Token::List),
-        Marker::FixMap(pairs) => Some((Token::Map(pairs.into()), first)),
-        Marker::Map16 => sized(2, &Token::Map),
-        Marker::Map32 => sized(4, &Token::Map),
-        Marker::FixExt1 => data(0, 2, Token::Extension),
-        Marker::FixExt2 => data(0, 3, Token::Extension),
-        Marker::FixExt4 => data(0, 5, Token::Extension),
-        Marker::FixExt8 => data(0, 9, Token::Extension),
-        Marker::FixExt16 => data(0, 17, Token::Extension),
-        Marker::Ext8 => data(1, 1, Token::Extension),
-        Marker::Ext16 => data(2, 1, Token::Extension),
-        Marker::Ext32 => data(4, 1, Token::Extension),
+        Marker::F64 => sized(8, &|bits| MsgpackToken::Float(f64::from_bits(bits))),
+        Marker::FixStr(length) => data(0, length, MsgpackToken::Bytes),
+        Marker::Str8 | Marker::Bin8 => data(1, 0, MsgpackToken::Bytes),
+        Marker::Str16 | Marker::Bin16 => data(2, 0, MsgpackToken::Bytes),
+        Marker::Str32 | Marker::Bin32 => data(4, 0, MsgpackToken::Bytes),
+        Marker::FixArray(items) => Some((MsgpackToken::List(items.into()), first)),
+        Marker::Array16 => sized(2, &MsgpackToken::List),
+        Marker::Array32 => sized(4, &MsgpackToken::List),
+        Marker::FixMap(pairs) => Some((MsgpackToken::Map(pairs.into()), first)),
+        Marker::Map16 => sized(2, &MsgpackToken::Map),
+        Marker::Map32 => sized(4, &MsgpackToken::Map),
+        Marker::FixExt1 => data(0, 2, MsgpackToken::Extension),
+        Marker::FixExt2 => data(0, 3, MsgpackToken::Extension),
+        Marker::FixExt4 => data(0, 5, MsgpackToken::Extension),
+        Marker::FixExt8 => data(0, 9, MsgpackToken::Extension),
+        Marker::FixExt16 => data(0, 17, MsgpackToken::Extension),
+        Marker::Ext8 => data(1, 1, MsgpackToken::Extension),
+        Marker::Ext16 => data(2, 1, MsgpackToken::Extension),
+        Marker::Ext32 => data(4, 1, MsgpackToken::Extension),
     }
 }
 
@@ -104,26 +104,26 @@ pub(super) fn head(bytes: &[u8], at: usize) -> Option<(Token, usize)> {
 pub(super) fn skip(bytes: &[u8], at: &mut usize, open: &mut u64) -> Option<()> {
     while *open > 0 {
         let (token, next) = token(bytes, *at)?;
-        (*at, *open) = (next, (*open - 1).saturating_add(token.inner()));
+        (*at, *open) = (next, (*open - 1).saturating_add(token.child_count()));
     }
     Some(())
 }
 
 /// A position in a body. Its methods return `None` on unexpected input.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Cursor<'b> {
+pub(super) struct MsgpackCursor<'b> {
     pub(super) body: &'b Bytes,
     pub(super) at: usize,
 }
 
-impl Cursor<'_> {
-    pub(super) fn next(&mut self) -> Option<Token> {
+impl MsgpackCursor<'_> {
+    pub(super) fn next(&mut self) -> Option<MsgpackToken> {
         let (token, next) = token(self.body, self.at)?;
         self.at = next;
         Some(token)
     }
 
-    pub(super) fn peek(mut self) -> Option<Token> {
+    pub(super) fn peek(mut self) -> Option<MsgpackToken> {
         self.next()
     }
 
@@ -134,27 +134,27 @@ impl Cursor<'_> {
     }
 
     pub(super) fn bytes(&mut self) -> Option<Bytes> {
-        if let Token::Bytes(range) = self.next()? { Some(self.body.slice(range)) } else { None }
+        if let MsgpackToken::Bytes(range) = self.next()? { Some(self.body.slice(range)) } else { None }
     }
 
     /// Reads any value as text. Nil yields `Some(None)`.
-    pub(super) fn any(&mut self, depth: usize) -> Option<Option<Any>> {
+    pub(super) fn any(&mut self, depth: usize) -> Option<Option<JsonText>> {
         Some(Some(match self.next().filter(|_| depth <= JSON_DEPTH_MAX)? {
-            Token::Nil => return Some(None),
-            Token::Truth(truth) => Any::json(truth),
-            Token::Whole(number) => Any::json(number),
-            Token::Real(number) => Any::number(number),
-            Token::Bytes(range) => Any::string(judge::text(self.body, range)),
-            Token::Extension(range) => {
-                Any::string(base64::Engine::encode(&base64::prelude::BASE64_STANDARD, &self.body[range]).into())
+            MsgpackToken::Nil => return Some(None),
+            MsgpackToken::Bool(truth) => JsonText::json(truth),
+            MsgpackToken::Integer(number) => JsonText::json(number),
+            MsgpackToken::Float(number) => JsonText::number(number),
+            MsgpackToken::Bytes(range) => JsonText::string(validate::text(self.body, range)),
+            MsgpackToken::Extension(range) => {
+                JsonText::string(base64::Engine::encode(&base64::prelude::BASE64_STANDARD, &self.body[range]).into())
             }
-            Token::List(items) => {
-                let mut list = Nested::list();
+            MsgpackToken::List(items) => {
+                let mut list = JsonBuilder::list();
                 (0..items).try_for_each(|_| self.any(depth + 1).map(|item| list.push(None, item.as_ref())))?;
                 list.finish()
             }
-            Token::Map(pairs) => {
-                let mut object = Nested::object();
+            MsgpackToken::Map(pairs) => {
+                let mut object = JsonBuilder::object();
                 (0..pairs).try_for_each(|_| {
                     self.pair(depth + 1).map(|(name, value)| object.push(Some(&name), value.as_ref()))
                 })?;
@@ -163,14 +163,14 @@ impl Cursor<'_> {
         }))
     }
 
-    fn pair(&mut self, depth: usize) -> Option<(Text, Option<Any>)> {
+    fn pair(&mut self, depth: usize) -> Option<(Text, Option<JsonText>)> {
         // Keys must not nest, because maps used as keys would double their escapes at each level.
         Some((self.any(depth.max(JSON_DEPTH_MAX))?.map(|name| name.text).unwrap_or_default(), self.any(depth)?))
     }
 
     /// Adds the pairs of a map to a document.
     pub(super) fn members(&mut self, document: &mut Document) -> Option<()> {
-        let Token::Map(pairs) = self.next()? else { return None };
+        let MsgpackToken::Map(pairs) = self.next()? else { return None };
         (0..pairs).try_for_each(|_| self.pair(1).map(|(name, value)| document.push(name, value)))
     }
 }

@@ -10,38 +10,38 @@
 use bytes::Bytes;
 use millpond_base::limits::LINE_BYTES_MAX;
 use millpond_base::record::Text;
-use millpond_base::time::{DateEvidence, Moment};
+use millpond_base::time::{DateEvidence, TimeContext};
 
-use super::judge::{Judge, Metadata, Stamp};
-use super::streams::Streams;
-use super::{Acceptance, BodyPosition, Intake, Preset, ProtocolError, Refusal, RefusalReason};
-use crate::normalize::{Normalizer, RawRecord, Source};
-use crate::reader::{Entry, Manner, Reader, Refused, Why};
+use super::validate::{RecordValidator, MetadataBuilder, SentTimestamp};
+use super::streams::StreamGrouper;
+use super::{TimestampBounds, BodyPosition, DecodedRequest, DecodeOptions, ProtocolError, RecordRejection, RejectionReason};
+use crate::normalize::{Normalizer, RawRecord, SourceOptions};
+use crate::reader::{ReadRecord, InputFormat, LogReader, ReadError, ReadErrorKind};
 
 pub(super) fn decode(
-    manner: Manner,
+    format: InputFormat,
     body: &Bytes,
-    acceptance: &Acceptance,
-    preset: &Preset,
-) -> Result<Intake, ProtocolError> {
-    let (mut judge, mut streams) = (Judge::new(acceptance, false), Streams::default());
-    let moment = Moment { now: acceptance.now, zone: preset.times.zone.clone() };
-    let mut normalizer = Normalizer::new(moment.clone(), Source { is_explicit: true, ..Source::default() });
-    let mut survey = Some(Reader::explicit(manner, moment.clone()));
-    let mut reader = Reader::explicit(manner, moment);
+    acceptance: &TimestampBounds,
+    options: &DecodeOptions,
+) -> Result<DecodedRequest, ProtocolError> {
+    let (mut validator, mut streams) = (RecordValidator::new(acceptance, false), StreamGrouper::default());
+    let time_context = TimeContext { now: acceptance.now, zone: options.times.zone.clone() };
+    let mut normalizer = Normalizer::new(time_context.clone(), SourceOptions { is_explicit: true, ..SourceOptions::default() });
+    let mut date_scanner = Some(LogReader::explicit(format, time_context.clone()));
+    let mut reader = LogReader::explicit(format, time_context);
     reader.feed(body.clone());
     reader.end();
     while let Some(read) = reader.next_entry() {
         match read {
             Ok(entry) => {
-                if let Some(survey) = survey.take_if(|_| entry.record.time.is_ambiguous()) {
+                if let Some(date_scanner) = date_scanner.take_if(|_| entry.record.time.is_ambiguous()) {
                     normalizer.date_order =
-                        survey.survey_dates(DateEvidence::default(), [body.clone()].into_iter()).order();
+                        date_scanner.scan_date_order(DateEvidence::default(), [body.clone()].into_iter()).order();
                 }
-                take(&mut judge, &mut streams, &normalizer, entry)?;
+                take(&mut validator, &mut streams, &normalizer, entry)?;
             }
-            Err(Refused { line, column, why }) => {
-                judge.unreadable(Refusal { at: BodyPosition::Line(line), column, reason: why.into() })?;
+            Err(ReadError { line, column, why }) => {
+                validator.unreadable(RecordRejection { at: BodyPosition::Line(line), column, reason: why.into() })?;
             }
         }
     }
@@ -49,42 +49,42 @@ pub(super) fn decode(
     let has_non_finite =
         || ["NaN", "Infinity"].iter().any(|word| memchr::memmem::find(body, word.as_bytes()).is_some());
     if reader.has_recovered() || has_non_finite() {
-        judge.depends_on_version();
+        validator.depends_on_version();
     }
-    Ok(streams.close(judge))
+    Ok(streams.close(validator))
 }
 
-impl From<Why> for RefusalReason {
-    fn from(why: Why) -> Self {
+impl From<ReadErrorKind> for RejectionReason {
+    fn from(why: ReadErrorKind) -> Self {
         match why {
-            Why::Malformed => Self::Malformed,
-            Why::TooLong => Self::LineTooLong,
+            ReadErrorKind::Malformed => Self::Malformed,
+            ReadErrorKind::TooLong => Self::LineTooLong,
         }
     }
 }
 
 fn take(
-    judge: &mut Judge<'_>,
-    streams: &mut Streams,
+    validator: &mut RecordValidator<'_>,
+    streams: &mut StreamGrouper,
     normalizer: &Normalizer,
-    entry: Entry,
+    entry: ReadRecord,
 ) -> Result<(), ProtocolError> {
     let (at, mut raw) = (BodyPosition::Line(entry.line), entry.record);
     if raw.text.len() > LINE_BYTES_MAX {
-        return judge.unreadable(Refusal { at, column: None, reason: RefusalReason::LineTooLong });
+        return validator.unreadable(RecordRejection { at, column: None, reason: RejectionReason::LineTooLong });
     }
     let sent = (raw.labels.len(), raw.fields.len());
     normalizer.normalize(&mut raw);
     if sent != (raw.labels.len(), raw.fields.len()) || may_differ_from_first_release(&raw) {
-        judge.depends_on_version();
+        validator.depends_on_version();
     }
-    let stream = match streams.find(judge, &raw.labels, raw.service.as_ref())? {
+    let stream = match streams.find(validator, &raw.labels, raw.service.as_ref())? {
         Ok(stream) => stream,
-        Err(reason) => return judge.unreadable(Refusal { at, column: None, reason }),
+        Err(reason) => return validator.unreadable(RecordRejection { at, column: None, reason }),
     };
     // The level does not count toward the field limits.
     let level = raw.level_field();
-    let mut record = judge.record(at, Stamp::of(raw.time), raw.text, Metadata::of(raw.fields))?;
+    let mut record = validator.record(at, SentTimestamp::of(raw.time), raw.text, MetadataBuilder::of(raw.fields))?;
     record.iter_mut().for_each(|record| record.metadata.extend(level.clone()));
     streams.list[stream].records.extend(record);
     Ok(())

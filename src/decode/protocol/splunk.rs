@@ -7,68 +7,68 @@
 //! `host`, `index` and `sourcetype` become labels. `source` stays a field, because it is often a file path.
 
 use bytes::Bytes;
-use millpond_base::time::{DateEvidence, Time};
+use millpond_base::time::{DateEvidence, ParsedTime};
 
 use super::document::{each_document, take_time};
-use super::gather::Gather;
-use super::{Preset, ProtocolError, RefusalReason};
+use super::collector::RecordCollector;
+use super::{DecodeOptions, ProtocolError, RejectionReason};
 use crate::json::Document;
 use crate::normalize::{RawRecord, flatten_into};
-use crate::reader::{Entry, Manner, Reader};
+use crate::reader::{ReadRecord, InputFormat, LogReader};
 
 /// Adds the metadata from the event's envelope, falling back to the request's defaults.
-fn enveloped(mut found: RawRecord, mut envelope: Document, preset: &Preset) -> RawRecord {
-    let mut said = |name| envelope.take_text(name).filter(|value| !value.is_empty()).or_else(|| preset.get(name));
-    let (kind, index) = (said("sourcetype"), said("index"));
-    found.service = kind.clone().or_else(|| index.clone());
-    found.label("host", said("host"));
-    found.label("index", index);
-    found.label("sourcetype", kind);
-    found.field("source", said("source"));
+fn with_envelope(mut raw_record: RawRecord, mut envelope: Document, preset: &DecodeOptions) -> RawRecord {
+    let mut value_of = |name| envelope.take_text(name).filter(|value| !value.is_empty()).or_else(|| preset.get(name));
+    let (kind, index) = (value_of("sourcetype"), value_of("index"));
+    raw_record.service = kind.clone().or_else(|| index.clone());
+    raw_record.label("host", value_of("host"));
+    raw_record.label("index", index);
+    raw_record.label("sourcetype", kind);
+    raw_record.field("source", value_of("source"));
     if let Some(fields) = envelope.take("fields") {
         match fields.members() {
-            Some(members) => flatten_into(members, &mut found.fields),
-            None => found.field("fields", Some(fields.text)),
+            Some(members) => flatten_into(members, &mut raw_record.fields),
+            None => raw_record.field("fields", Some(fields.text)),
         }
     }
-    flatten_into(envelope, &mut found.fields);
-    found
+    flatten_into(envelope, &mut raw_record.fields);
+    raw_record
 }
 
-fn event(mut envelope: Document, gather: &Gather<'_>) -> Result<RawRecord, RefusalReason> {
-    let event = envelope.take("event").ok_or(RefusalReason::Missing("event"))?;
-    let time = take_time(&mut envelope, "time", gather.moment());
-    let mut found = match event.members() {
-        Some(document) => RawRecord::of_document(document, time, gather.moment()),
+fn event(mut envelope: Document, collector: &RecordCollector<'_>) -> Result<RawRecord, RejectionReason> {
+    let event = envelope.take("event").ok_or(RejectionReason::Missing("event"))?;
+    let time = take_time(&mut envelope, "time", collector.time_context());
+    let mut raw_record = match event.members() {
+        Some(document) => RawRecord::of_document(document, time, collector.time_context()),
         None => RawRecord { time: time.into(), text: event.text, ..RawRecord::default() },
     };
-    if found.time == Time::Absent && envelope.get("time").is_some() {
-        found.time = Time::Invalid;
+    if raw_record.time == ParsedTime::Absent && envelope.get("time").is_some() {
+        raw_record.time = ParsedTime::Invalid;
     }
-    Ok(enveloped(found, envelope, gather.preset))
+    Ok(with_envelope(raw_record, envelope, collector.options))
 }
 
-pub(super) fn events(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
-    each_document(body, |envelope| gather.take(envelope.and_then(|envelope| event(envelope, gather))).map(drop))
+pub(super) fn events(body: &Bytes, collector: &mut RecordCollector<'_>) -> Result<(), ProtocolError> {
+    each_document(body, |envelope| collector.add(envelope.and_then(|envelope| event(envelope, collector))).map(drop))
 }
 
 /// Decodes raw text with the same reader that is used for files.
-pub(super) fn raw(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
-    let mut reader = Reader::new(Manner::Any, gather.moment().clone());
-    let mut survey = Some(Reader::new(Manner::Any, gather.moment().clone()));
+pub(super) fn raw(body: &Bytes, collector: &mut RecordCollector<'_>) -> Result<(), ProtocolError> {
+    let mut reader = LogReader::new(InputFormat::Auto, collector.time_context().clone());
+    let mut date_scanner = Some(LogReader::new(InputFormat::Auto, collector.time_context().clone()));
     reader.feed(body.clone());
     reader.end();
     while let Some(read) = reader.next_entry() {
         let is_ambiguous = read.as_ref().is_ok_and(|entry| entry.record.time.is_ambiguous());
-        if let Some(survey) = survey.take_if(|_| is_ambiguous) {
-            gather.normalizer.date_order =
-                survey.survey_dates(DateEvidence::default(), [body.clone()].into_iter()).order();
+        if let Some(date_scanner) = date_scanner.take_if(|_| is_ambiguous) {
+            collector.normalizer.date_order =
+                date_scanner.scan_date_order(DateEvidence::default(), [body.clone()].into_iter()).order();
         }
-        let found = read.map(|Entry { mut record, .. }| {
+        let raw_record = read.map(|ReadRecord { mut record, .. }| {
             record.fields.append(&mut record.labels);
-            enveloped(record, Document::default(), gather.preset)
+            with_envelope(record, Document::default(), collector.options)
         });
-        gather.take(found.map_err(|refused| refused.why.into())).map(drop)?;
+        collector.add(raw_record.map_err(|refused| refused.why.into())).map(drop)?;
     }
     Ok(())
 }

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use millpond_base::label::Labels;
 use millpond_base::record::{StreamRecords, Text};
 
-use super::judge::{self, Judge};
-use super::{Intake, ProtocolError, RefusalReason};
+use super::validate::{self, RecordValidator};
+use super::{DecodedRequest, ProtocolError, RejectionReason};
 use crate::normalize::SERVICE_NAME;
 
 /// The streams of a body, in order of first appearance.
 #[derive(Default)]
-pub(super) struct Streams {
+pub(super) struct StreamGrouper {
     pub(super) list: Vec<StreamRecords>,
     /// Maps the labels as sent, with each string terminated by 0xff, to a stream index.
     known: BTreeMap<Box<[u8]>, usize>,
@@ -22,14 +22,14 @@ pub(super) struct Streams {
     last: Option<usize>,
 }
 
-impl Streams {
+impl StreamGrouper {
     /// Returns the index of the stream with these labels, creating it if needed. Each distinct label set is validated only once.
     pub(super) fn find(
         &mut self,
-        judge: &mut Judge<'_>,
+        validator: &mut RecordValidator<'_>,
         labels: &[(Text, Text)],
         service: Option<&Text>,
-    ) -> Result<Result<usize, RefusalReason>, ProtocolError> {
+    ) -> Result<Result<usize, RejectionReason>, ProtocolError> {
         let service = service.map(|service| (Text::from_static(SERVICE_NAME), service.clone()));
         std::mem::swap(&mut self.sent, &mut self.sent_before);
         self.sent.clear();
@@ -42,11 +42,11 @@ impl Streams {
         if let Some(stream) = self.last {
             return Ok(Ok(stream));
         }
-        let labels = match judge_labels(labels, service) {
+        let labels = match validate_labels(labels, service) {
             Ok(labels) => labels,
             Err(reason) => return Ok(Err(reason)),
         };
-        judge.stream()?;
+        validator.stream()?;
         let stream = self.list.len();
         self.list.push(StreamRecords { labels, records: Vec::new() });
         self.known.insert(self.sent.clone().into(), stream);
@@ -55,17 +55,17 @@ impl Streams {
     }
 
     /// Adds all streams to the validator and returns the decoded request.
-    pub(super) fn close(self, mut judge: Judge<'_>) -> Intake {
+    pub(super) fn close(self, mut validator: RecordValidator<'_>) -> DecodedRequest {
         for (number, stream) in (1..).zip(self.list) {
-            judge.close(number, Ok(stream.labels), stream.records);
+            validator.finish_stream(number, Ok(stream.labels), stream.records);
         }
-        judge.finish()
+        validator.finish()
     }
 }
 
 /// Validates the labels, then sets the service. A service derived from a field does not count toward the label limit.
-fn judge_labels(labels: &[(Text, Text)], service: Option<(Text, Text)>) -> Result<Labels, RefusalReason> {
-    let labels = judge::labels(labels)?;
+fn validate_labels(labels: &[(Text, Text)], service: Option<(Text, Text)>) -> Result<Labels, RejectionReason> {
+    let labels = validate::labels(labels)?;
     match &service {
         Some((_, value)) => {
             let named = |(name, label)| (name, if name == SERVICE_NAME { value.as_str() } else { label });

@@ -56,10 +56,10 @@ mod push {
 }
 
 const NOW: i64 = 1_795_046_400_000_000_000;
-const ACCEPTANCE: Acceptance = Acceptance { now: NOW, latest: NOW, oldest: None };
+const ACCEPTANCE: TimestampBounds = TimestampBounds { now: NOW, latest: NOW, oldest: None };
 const KINDS: [BodyKind; 3] = [BodyKind::LokiProtobuf, BodyKind::LokiJson, BodyKind::Json];
 
-fn decode(kind: BodyKind, body: impl Into<Vec<u8>>) -> Result<Intake, ProtocolError> {
+fn decode(kind: BodyKind, body: impl Into<Vec<u8>>) -> Result<DecodedRequest, ProtocolError> {
     super::decode(kind, &Bytes::from(body.into()), &ACCEPTANCE, &Default::default())
 }
 
@@ -80,30 +80,30 @@ fn stream(labels: &str, entries: Vec<push::Entry>) -> push::Stream {
     push::Stream { labels: labels.to_string(), entries, hash: 7 }
 }
 
-fn protobuf(streams: Vec<push::Stream>) -> Result<Intake, ProtocolError> {
+fn protobuf(streams: Vec<push::Stream>) -> Result<DecodedRequest, ProtocolError> {
     decode(BodyKind::LokiProtobuf, push::Request { streams }.encode_to_vec())
 }
 
 /// Decodes a push with one entry and valid labels.
-fn judge(entry: push::Entry) -> Intake {
+fn decode_entry(entry: push::Entry) -> DecodedRequest {
     protobuf(vec![stream("{app=\"x\"}", vec![entry])]).unwrap()
 }
 
-fn reasons(intake: &Intake) -> Vec<RefusalReason> {
-    intake.refusals.counts.keys().copied().collect()
+fn reasons(request: &DecodedRequest) -> Vec<RejectionReason> {
+    request.refusals.counts.keys().copied().collect()
 }
 
-fn records(intake: &Intake) -> Vec<&Record> {
-    intake.streams.iter().flat_map(|stream| &stream.records).collect()
+fn records(request: &DecodedRequest) -> Vec<&Record> {
+    request.streams.iter().flat_map(|stream| &stream.records).collect()
 }
 
 fn field<'a>(record: &'a Record, name: &str) -> Option<&'a str> {
     record.metadata.iter().find(|(known, _)| known.as_str() == name).map(|(_, value)| value.as_str())
 }
 
-type Sent = Vec<(Labels, Vec<(i64, String, Vec<(String, String)>)>)>;
+type GeneratedPush = Vec<(Labels, Vec<(i64, String, Vec<(String, String)>)>)>;
 
-fn push_strategy() -> impl Strategy<Value = Sent> {
+fn push_strategy() -> impl Strategy<Value = GeneratedPush> {
     let name = "[a-z_][a-z0-9_]{0,6}";
     let labels = proptest::collection::btree_map(name, "(?s).{1,8}", 1..4).prop_map(Labels::new);
     let metadata = proptest::collection::btree_map(name, "(?s).{0,8}", 0..3).prop_map(|m| m.into_iter().collect());
@@ -111,7 +111,7 @@ fn push_strategy() -> impl Strategy<Value = Sent> {
     proptest::collection::vec((labels, proptest::collection::vec(entry, 1..6)), 0..5)
 }
 
-fn sent_as_protobuf(sent: &Sent) -> Vec<u8> {
+fn sent_as_protobuf(sent: &GeneratedPush) -> Vec<u8> {
     let entry = |(timestamp, line, metadata): &(i64, String, Vec<(String, String)>)| push::Entry {
         timestamp: Some(stamp(*timestamp)),
         line: line.clone(),
@@ -125,7 +125,7 @@ fn object<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> serde_json::Va
     serde_json::Value::Object(pairs.map(|(name, value)| (name.to_string(), value.into())).collect())
 }
 
-fn sent_as_json(sent: &Sent) -> Vec<u8> {
+fn sent_as_json(sent: &GeneratedPush) -> Vec<u8> {
     let entry = |(timestamp, line, metadata): &(i64, String, Vec<(String, String)>)| {
         let fields = object(metadata.iter().map(|(n, v)| (n.as_str(), v.as_str())));
         serde_json::json!([timestamp.to_string(), line, fields])
@@ -164,19 +164,19 @@ proptest! {
 
     #[test]
     fn protobuf_and_json_pushes_decode_identically(sent in push_strategy()) {
-        let intake = decode(BodyKind::LokiProtobuf, sent_as_protobuf(&sent)).unwrap();
-        prop_assert_eq!(&decode(BodyKind::LokiJson, sent_as_json(&sent)).unwrap(), &intake);
-        prop_assert!(intake.refusals.is_empty() && intake.every_record_timed);
+        let request = decode(BodyKind::LokiProtobuf, sent_as_protobuf(&sent)).unwrap();
+        prop_assert_eq!(&decode(BodyKind::LokiJson, sent_as_json(&sent)).unwrap(), &request);
+        prop_assert!(request.refusals.is_empty() && request.every_record_timed);
         let want: Vec<_> = sent.iter().flat_map(|(_, entries)| entries).collect();
-        let found = records(&intake);
-        prop_assert_eq!((found.len(), intake.accepted), (want.len(), want.len()));
+        let found = records(&request);
+        prop_assert_eq!((found.len(), request.accepted), (want.len(), want.len()));
         for (record, (timestamp, line, metadata)) in found.into_iter().zip(want) {
             prop_assert_eq!((record.timestamp, record.line.as_str()), (*timestamp, line.as_str()));
             let kept = record.metadata.iter().map(|(n, v)| (n.as_str().to_string(), v.as_str().to_string()));
             prop_assert!(kept.take(metadata.len()).eq(metadata.iter().cloned()));
             prop_assert!(field(record, "detected_level").is_some());
         }
-        for stream in &intake.streams {
+        for stream in &request.streams {
             prop_assert!(stream.labels.get(SERVICE_NAME).is_some());
         }
     }
@@ -188,10 +188,10 @@ proptest! {
         let line = serde_json::json!({
             "ts": timestamp + MILLENNIUM, "msg": message, "extra": extra, "number": number, "labels": {"app": app},
         });
-        let (intake, number) = (decode(BodyKind::Json, format!("\n{line}\r\n{line}")).unwrap(), number.to_string());
-        prop_assert_eq!((intake.accepted, intake.streams.len()), (2, 1));
-        prop_assert_eq!(intake.streams[0].labels.get("app"), Some(app.as_str()));
-        for record in records(&intake) {
+        let (request, number) = (decode(BodyKind::Json, format!("\n{line}\r\n{line}")).unwrap(), number.to_string());
+        prop_assert_eq!((request.accepted, request.streams.len()), (2, 1));
+        prop_assert_eq!(request.streams[0].labels.get("app"), Some(app.as_str()));
+        for record in records(&request) {
             prop_assert_eq!((record.timestamp, record.line.as_str()), (timestamp + MILLENNIUM, message.as_str()));
             prop_assert_eq!(field(record, "extra"), Some(extra.as_str()));
             prop_assert_eq!(field(record, "number"), Some(number.as_str()));
@@ -203,8 +203,8 @@ proptest! {
 fn lines_are_slices_of_the_body() {
     let inside = |kind, body: Vec<u8>| {
         let body = Bytes::from(body);
-        let intake = super::decode(kind, &body, &ACCEPTANCE, &Default::default()).unwrap();
-        let line = records(&intake)[0].line.clone();
+        let request = super::decode(kind, &body, &ACCEPTANCE, &Default::default()).unwrap();
+        let line = records(&request)[0].line.clone();
         assert_eq!(line.as_str(), "no escapes here");
         assert!(body.as_ptr_range().contains(&line.as_bytes().as_ptr()), "{kind:?}");
     };
@@ -220,82 +220,82 @@ fn records_are_validated_individually() {
     let mut late = entry("late");
     late.timestamp = Some(stamp(NOW + 601_000_000_000));
     let long = entry(&"x".repeat(LINE_BYTES_MAX + 1));
-    let intake = protobuf(vec![stream("{app=\"x\"}", vec![entry("one"), late, long, entry("two")])]).unwrap();
-    let lines: Vec<_> = records(&intake).iter().map(|record| record.line.as_str()).collect();
+    let request = protobuf(vec![stream("{app=\"x\"}", vec![entry("one"), late, long, entry("two")])]).unwrap();
+    let lines: Vec<_> = records(&request).iter().map(|record| record.line.as_str()).collect();
     assert_eq!(lines, ["one", "two"]);
-    assert_eq!(intake.bytes_accepted, 6);
-    assert_eq!(intake.refusals.total(), 2);
-    assert_eq!(intake.refusals.named[0].at, BodyPosition::Entry { stream: 1, entry: 2 });
-    assert_eq!(reasons(&intake), [RefusalReason::TimestampTooNew, RefusalReason::LineTooLong]);
-    assert_ne!(intake.decisions, 0);
+    assert_eq!(request.bytes_accepted, 6);
+    assert_eq!(request.refusals.total(), 2);
+    assert_eq!(request.refusals.listed[0].at, BodyPosition::Entry { stream: 1, entry: 2 });
+    assert_eq!(reasons(&request), [RejectionReason::TimestampTooNew, RejectionReason::LineTooLong]);
+    assert_ne!(request.decisions_hash, 0);
 }
 
 #[test]
 fn timestamps_are_bounded_on_both_sides() {
     let mut at = entry("x");
-    let mut judge_at = |timestamp, oldest| {
+    let mut reasons_at = |timestamp, oldest| {
         at.timestamp = Some(stamp(timestamp));
         let body = push::Request { streams: vec![stream("{app=\"x\"}", vec![at.clone()])] }.encode_to_vec();
-        let acceptance = Acceptance { now: NOW, latest: NOW, oldest };
+        let acceptance = TimestampBounds { now: NOW, latest: NOW, oldest };
         reasons(&super::decode(BodyKind::LokiProtobuf, &body.into(), &acceptance, &Default::default()).unwrap())
     };
-    assert_eq!(judge_at(NOW + 600_000_000_000, None), []);
-    assert_eq!(judge_at(NOW + 600_000_000_001, None), [RefusalReason::TimestampTooNew]);
-    assert_eq!(judge_at(-5, None), []);
-    assert_eq!(judge_at(NOW - 2, Some(NOW - 1)), [RefusalReason::TimestampTooOld]);
-    assert_eq!(judge_at(NOW - 1, Some(NOW - 1)), []);
+    assert_eq!(reasons_at(NOW + 600_000_000_000, None), []);
+    assert_eq!(reasons_at(NOW + 600_000_000_001, None), [RejectionReason::TimestampTooNew]);
+    assert_eq!(reasons_at(-5, None), []);
+    assert_eq!(reasons_at(NOW - 2, Some(NOW - 1)), [RejectionReason::TimestampTooOld]);
+    assert_eq!(reasons_at(NOW - 1, Some(NOW - 1)), []);
 }
 
 #[test]
 fn missing_or_invalid_timestamp_is_rejected() {
     let mut bad = entry("x");
     bad.timestamp = None;
-    assert_eq!(reasons(&judge(bad.clone())), [RefusalReason::MissingTimestamp]);
+    assert_eq!(reasons(&decode_entry(bad.clone())), [RejectionReason::MissingTimestamp]);
     for (seconds, nanos) in [(0, -1), (0, 1_000_000_000), (i64::MAX, 0), (i64::MIN, 0), (9_223_372_037, 0)] {
         bad.timestamp = Some(push::Timestamp { seconds, nanos });
-        assert_eq!(reasons(&judge(bad.clone())), [RefusalReason::InvalidTimestamp], "{seconds} {nanos}");
+        assert_eq!(reasons(&decode_entry(bad.clone())), [RejectionReason::InvalidTimestamp], "{seconds} {nanos}");
     }
 }
 
 #[test]
 fn oversized_line_is_rejected() {
-    assert_eq!(reasons(&judge(entry(&"x".repeat(LINE_BYTES_MAX)))), []);
-    assert_eq!(reasons(&judge(entry(&"x".repeat(LINE_BYTES_MAX + 1)))), [RefusalReason::LineTooLong]);
+    assert_eq!(reasons(&decode_entry(entry(&"x".repeat(LINE_BYTES_MAX)))), []);
+    assert_eq!(reasons(&decode_entry(entry(&"x".repeat(LINE_BYTES_MAX + 1)))), [RejectionReason::LineTooLong]);
 }
 
 #[test]
 fn all_metadata_limits_are_enforced() {
     let with = |pairs: Vec<(String, String)>| {
         let metadata = pairs.into_iter().map(|(name, value)| push::Pair { name, value }).collect();
-        reasons(&judge(push::Entry { metadata, ..entry("x") }))
+        reasons(&decode_entry(push::Entry { metadata, ..entry("x") }))
     };
     let many = |count: usize, bytes: usize| (0..count).map(|n| (format!("n{n}"), "v".repeat(bytes))).collect();
     assert_eq!(with(many(METADATA_FIELDS_MAX, 1)), []);
-    assert_eq!(with(many(METADATA_FIELDS_MAX + 1, 1)), [RefusalReason::TooManyFields]);
-    assert_eq!(with(many(40, 2_000)), [RefusalReason::MetadataTooLarge]);
+    assert_eq!(with(many(METADATA_FIELDS_MAX + 1, 1)), [RejectionReason::TooManyFields]);
+    assert_eq!(with(many(40, 2_000)), [RejectionReason::MetadataTooLarge]);
     assert_eq!(with(many(1, LABEL_VALUE_BYTES_MAX + 1)), [], "only the total size is limited");
-    assert_eq!(with(vec![("n".repeat(LABEL_NAME_BYTES_MAX + 1), String::new())]), [RefusalReason::NameTooLong]);
-    assert_eq!(with(vec![(String::new(), "v".to_string())]), [RefusalReason::EmptyName]);
+    assert_eq!(with(vec![("n".repeat(LABEL_NAME_BYTES_MAX + 1), String::new())]), [RejectionReason::NameTooLong]);
+    assert_eq!(with(vec![(String::new(), "v".to_string())]), [RejectionReason::EmptyName]);
 }
 
 #[test]
 fn all_label_limits_are_enforced() {
     let of = |labels: &str| {
-        let intake =
+        let request =
             protobuf(vec![stream(labels, vec![entry("x"), entry("y")]), stream("{a=\"b\"}", vec![entry("z")])]);
-        let intake = intake.unwrap();
-        let refused = intake.refusals.total();
-        assert_eq!((intake.accepted, refused), if refused == 0 { (3, 0) } else { (1, 2) });
-        reasons(&intake)
+        let request = request.unwrap();
+        let refused = request.refusals.total();
+        assert_eq!((request.accepted, refused), if refused == 0 { (3, 0) } else { (1, 2) });
+        reasons(&request)
     };
     let many = |count: usize| format!("{{{}}}", (0..count).map(|n| format!("l{n}=\"v\",")).collect::<String>());
     assert_eq!(of(&many(LABELS_MAX)), []);
-    assert_eq!(of(&many(LABELS_MAX + 1)), [RefusalReason::TooManyLabels]);
+    assert_eq!(of(&many(LABELS_MAX + 1)), [RejectionReason::TooManyLabels]);
     assert_eq!((of("{}"), of("{a=\"\"}"), of("")), (vec![], vec![], vec![]));
-    assert_eq!(of("a=b"), [RefusalReason::InvalidLabels]);
-    assert_eq!(of("{a=\"1\",a=\"2\"}"), [RefusalReason::DuplicateLabel]);
-    assert_eq!(of(&format!("{{{}=\"v\"}}", "n".repeat(LABEL_NAME_BYTES_MAX + 1))), [RefusalReason::NameTooLong]);
-    assert_eq!(of(&format!("{{n=\"{}\"}}", "v".repeat(LABEL_VALUE_BYTES_MAX + 1))), [RefusalReason::ValueTooLong]);
+    assert_eq!(of("a=b"), [RejectionReason::InvalidLabels]);
+    assert_eq!(of("{a=\"1\",a=\"2\"}"), [RejectionReason::DuplicateLabel]);
+    assert_eq!(of(&format!("{{{}=\"v\"}}", "n".repeat(LABEL_NAME_BYTES_MAX + 1))), [RejectionReason::NameTooLong]);
+    assert_eq!(of(&format!("{{n=\"{}\"}}", "v".repeat(LABEL_VALUE_BYTES_MAX + 1))), [RejectionReason::ValueTooLong]);
 }
 
 #[test]
@@ -305,9 +305,9 @@ fn invalid_unicode_does_not_reject_a_record() {
     let at = body.iter().position(|byte| *byte == b'@').unwrap();
     body[at] = 0xff;
     let lines = |kind, body: Vec<u8>| -> Vec<String> {
-        let intake = decode(kind, body).unwrap();
-        assert!(intake.refusals.is_empty(), "{}", intake.refusals);
-        records(&intake).iter().map(|record| record.line.as_str().to_owned()).collect()
+        let request = decode(kind, body).unwrap();
+        assert!(request.refusals.is_empty(), "{}", request.refusals);
+        records(&request).iter().map(|record| record.line.as_str().to_owned()).collect()
     };
     assert_eq!(lines(BodyKind::LokiProtobuf, body), ["good", "b\u{fffd}d"]);
     let json = |line: &[u8]| {
@@ -324,20 +324,20 @@ fn invalid_unicode_does_not_reject_a_record() {
 #[test]
 fn non_string_values_become_text_and_nulls_are_omitted() {
     let body = r#"{"streams":[{"stream":{"e":5,"no":null},"values":[["1","x",{"a":1,"b":null}],["2",7],["3",null],["4",{"c":2}]]}]}"#;
-    let intake = decode(BodyKind::LokiJson, body).unwrap();
-    assert_eq!(intake.streams[0].labels.to_string(), "{e=\"5\", service_name=\"unknown_service\"}");
-    let lines: Vec<_> = records(&intake).iter().map(|record| record.line.as_str().to_owned()).collect();
+    let request = decode(BodyKind::LokiJson, body).unwrap();
+    assert_eq!(request.streams[0].labels.to_string(), "{e=\"5\", service_name=\"unknown_service\"}");
+    let lines: Vec<_> = records(&request).iter().map(|record| record.line.as_str().to_owned()).collect();
     assert_eq!(lines, ["x", "7", "", "{\"c\":2}"]);
-    assert_eq!((field(records(&intake)[0], "a"), field(records(&intake)[0], "b")), (Some("1"), None));
+    assert_eq!((field(records(&request)[0], "a"), field(records(&request)[0], "b")), (Some("1"), None));
 }
 
 #[test]
 fn timestamp_in_the_wrong_unit_is_rejected_and_the_unit_is_named() {
     for (divisor, unit) in [(1_000_000_000, "seconds"), (1_000_000, "milliseconds"), (1_000, "microseconds")] {
         let body = format!("{{\"streams\":[{{\"stream\":{{}},\"values\":[[\"{}\",\"x\"]]}}]}}", NOW / divisor);
-        let intake = decode(BodyKind::LokiJson, body).unwrap();
-        assert_eq!(reasons(&intake), [RefusalReason::TimestampUnit(unit)]);
-        assert!(intake.refusals.to_string().contains(unit), "{}", intake.refusals);
+        let request = decode(BodyKind::LokiJson, body).unwrap();
+        assert_eq!(reasons(&request), [RejectionReason::TimestampUnit(unit)]);
+        assert!(request.refusals.to_string().contains(unit), "{}", request.refusals);
     }
 }
 
@@ -351,39 +351,39 @@ fn a_request_has_a_bounded_number_of_records_and_streams() {
     };
     assert_eq!(empty_entries(1_000).unwrap().refusals.total(), 1_000);
     let refused = empty_entries(REQUEST_RECORDS_MAX + 1).unwrap_err();
-    assert_eq!(refused.verdict(), Verdict::TooLarge);
+    assert_eq!(refused.status(), ErrorStatus::TooLarge);
     let refused = decode(BodyKind::LokiProtobuf, [0x0a, 0x00].repeat(REQUEST_STREAMS_MAX + 1)).unwrap_err();
-    assert_eq!(refused.verdict(), Verdict::TooLarge);
+    assert_eq!(refused.status(), ErrorStatus::TooLarge);
     let streams = vec!["{\"values\":[]}"; REQUEST_STREAMS_MAX + 1].join(",");
     let streams = format!("{{\"streams\":[{streams}]}}");
-    assert_eq!(decode(BodyKind::LokiJson, streams).unwrap_err().verdict(), Verdict::TooLarge);
+    assert_eq!(decode(BodyKind::LokiJson, streams).unwrap_err().status(), ErrorStatus::TooLarge);
 }
 
 #[test]
 fn only_the_first_rejections_are_listed() {
     let late = push::Entry { timestamp: None, ..entry("x") };
-    let intake = protobuf(vec![stream("{a=\"b\"}", vec![late; 50])]).unwrap();
-    assert_eq!((intake.refusals.named.len(), intake.refusals.total()), (REFUSALS_NAMED_MAX, 50));
-    assert_eq!(intake.refusals.to_string().lines().count(), REFUSALS_NAMED_MAX + 2);
+    let request = protobuf(vec![stream("{a=\"b\"}", vec![late; 50])]).unwrap();
+    assert_eq!((request.refusals.listed.len(), request.refusals.total()), (REFUSALS_LISTED_MAX, 50));
+    assert_eq!(request.refusals.to_string().lines().count(), REFUSALS_LISTED_MAX + 2);
 }
 
 #[test]
 fn consecutive_streams_with_equal_labels_are_merged() {
-    let intake = protobuf(vec![
+    let request = protobuf(vec![
         stream("{a=\"b\", c=\"d\"}", vec![entry("1")]),
         stream("{c=\"d\",a=\"b\"}", vec![entry("2")]),
         stream("{a=\"x\"}", vec![]),
     ]);
-    let intake = intake.unwrap();
-    assert_eq!(intake.streams.len(), 1);
-    assert_eq!(intake.streams[0].records.len(), 2);
+    let request = request.unwrap();
+    assert_eq!(request.streams.len(), 1);
+    assert_eq!(request.streams[0].records.len(), 2);
 }
 
 #[test]
 fn service_name_is_derived_from_labels() {
     let name = |labels: &str| {
-        let intake = protobuf(vec![stream(labels, vec![entry("x")])]).unwrap();
-        intake.streams[0].labels.get(SERVICE_NAME).unwrap().to_string()
+        let request = protobuf(vec![stream(labels, vec![entry("x")])]).unwrap();
+        request.streams[0].labels.get(SERVICE_NAME).unwrap().to_string()
     };
     assert_eq!(name("{job=\"j\", app=\"a\"}"), "a");
     assert_eq!(name("{service_name=\"s\", app=\"a\"}"), "s");
@@ -396,8 +396,8 @@ fn detected_level_is_added_to_each_record() {
     let level = |labels: &str, metadata: &[(&str, &str)], line: &str| {
         let pair = |(name, value): &(&str, &str)| push::Pair { name: name.to_string(), value: value.to_string() };
         let sent = push::Entry { metadata: metadata.iter().map(pair).collect(), ..entry(line) };
-        let intake = protobuf(vec![stream(labels, vec![sent])]).unwrap();
-        let record = records(&intake)[0].clone();
+        let request = protobuf(vec![stream(labels, vec![sent])]).unwrap();
+        let record = records(&request)[0].clone();
         assert_eq!(record.metadata.iter().filter(|(name, _)| name.as_str() == "detected_level").count(), 1);
         field(&record, "detected_level").unwrap().to_string()
     };
@@ -443,15 +443,15 @@ fn labels_may_come_after_the_entries() {
 fn legacy_json_format_is_decoded() {
     let json =
         br#"{"streams":[{"labels":"{a=\"b\"}","entries":[{"ts":"2026-11-19T00:00:00.5Z","line":"x"},{"line":"y"}]}]}"#;
-    let intake = decode(BodyKind::LokiJson, &json[..]).unwrap();
-    assert_eq!(records(&intake)[0].timestamp, NOW + 500_000_000);
-    assert_eq!(reasons(&intake), [RefusalReason::MissingTimestamp]);
+    let request = decode(BodyKind::LokiJson, &json[..]).unwrap();
+    assert_eq!(records(&request)[0].timestamp, NOW + 500_000_000);
+    assert_eq!(reasons(&request), [RejectionReason::MissingTimestamp]);
 }
 
 #[test]
 fn json_with_the_wrong_structure_is_rejected_with_a_reason() {
     let value = |value: &str| format!("{{\"streams\":[{{\"stream\":{{\"a\":\"b\"}},\"values\":[{value}]}}]}}");
-    for (body, says) in [
+    for (body, expected) in [
         (value("[[],\"x\"]"), "nanoseconds in a string"),
         (value("[\"1\"]"), "invalid length 1"),
         (value("[]"), "invalid length 0"),
@@ -467,12 +467,12 @@ fn json_with_the_wrong_structure_is_rejected_with_a_reason() {
         (String::new(), "EOF"),
     ] {
         let refused = decode(BodyKind::LokiJson, body.clone()).unwrap_err();
-        assert_eq!(refused.verdict(), Verdict::Malformed);
-        assert!(refused.to_string().contains(says), "{body}: {refused}");
+        assert_eq!(refused.status(), ErrorStatus::Malformed);
+        assert!(refused.to_string().contains(expected), "{body}: {refused}");
         assert!(refused.to_string().contains("column"), "{body}: {refused}");
     }
-    let intake = decode(BodyKind::LokiJson, value("[\"1.5\",\"x\"],[\"-2\",\"y\"]")).unwrap();
-    assert_eq!((intake.accepted, reasons(&intake)), (1, vec![RefusalReason::InvalidTimestamp]));
+    let request = decode(BodyKind::LokiJson, value("[\"1.5\",\"x\"],[\"-2\",\"y\"]")).unwrap();
+    assert_eq!((request.accepted, reasons(&request)), (1, vec![RejectionReason::InvalidTimestamp]));
 }
 
 #[test]
@@ -481,13 +481,13 @@ fn nesting_is_bounded() {
     let push = |depth| decode(BodyKind::LokiJson, format!("{{\"streams\":[],\"other\":{}}}", nested(depth)));
     assert!(push(JSON_DEPTH_MAX - 1).is_ok());
     for depth in [JSON_DEPTH_MAX, 100, 100_000] {
-        assert_eq!(push(depth).unwrap_err().verdict(), Verdict::Malformed);
+        assert_eq!(push(depth).unwrap_err().status(), ErrorStatus::Malformed);
     }
     let line = |depth| decode(BodyKind::Json, format!("{{\"msg\":\"x\",\"other\":{}}}", nested(depth))).unwrap();
     assert_eq!(field(records(&line(3))[0], "other"), Some("[[[1]]]"));
     assert!(line(JSON_DEPTH_MAX - 1).refusals.is_empty());
     for depth in [JSON_DEPTH_MAX, 100, 100_000] {
-        assert_eq!(reasons(&line(depth)), [RefusalReason::Malformed]);
+        assert_eq!(reasons(&line(depth)), [RejectionReason::Malformed]);
     }
 }
 
@@ -495,26 +495,26 @@ fn nesting_is_bounded() {
 fn ndjson_rejections_report_line_and_column() {
     let body =
         "{\"msg\":\"good\"}\n\n{\"msg\": bad}\n[]\n{\"msg\":\"x\",\"ts\":\"never\"}\n{\"labels\":{\"a-b\":\"c\"}}";
-    let intake = decode(BodyKind::Json, body).unwrap();
-    assert_eq!((intake.accepted, intake.refusals.strange_times), (3, 1));
+    let request = decode(BodyKind::Json, body).unwrap();
+    assert_eq!((request.accepted, request.refusals.invalid_timestamps), (3, 1));
     let named: Vec<_> =
-        intake.refusals.named.iter().map(|refusal| (refusal.at, refusal.column, refusal.reason)).collect();
+        request.refusals.listed.iter().map(|refusal| (refusal.at, refusal.column, refusal.reason)).collect();
     assert_eq!(
         named,
         [
-            (BodyPosition::Line(3), Some(9), RefusalReason::Malformed),
-            (BodyPosition::Line(4), Some(1), RefusalReason::Malformed),
+            (BodyPosition::Line(3), Some(9), RejectionReason::Malformed),
+            (BodyPosition::Line(4), Some(1), RejectionReason::Malformed),
         ]
     );
-    assert!(intake.refusals.to_string().contains("line 3, column 9: "));
+    assert!(request.refusals.to_string().contains("line 3, column 9: "));
 }
 
 #[test]
 fn format_is_detected_from_the_first_record_without_a_content_type() {
     let lines = |body: &'static str| {
-        let intake = decode(BodyKind::Records, body).unwrap();
-        let lines = records(&intake).iter().map(|record| record.line.as_str().to_owned()).collect::<Vec<_>>();
-        (lines, intake.refusals.total())
+        let request = decode(BodyKind::Records, body).unwrap();
+        let lines = records(&request).iter().map(|record| record.line.as_str().to_owned()).collect::<Vec<_>>();
+        (lines, request.refusals.total())
     };
     assert_eq!(lines("one {\ntwo"), (vec!["one {".to_owned(), "two".to_owned()], 0));
     assert_eq!(lines("{\"msg\":\"x\"}\ntwo"), (vec!["x".to_owned()], 1));
@@ -529,13 +529,13 @@ fn ndjson_takes_time_line_labels_and_metadata_from_their_fields() {
         "\n",
         r#"{"status":500,"path":"/"}"#,
     );
-    let intake = decode(BodyKind::Json, body).unwrap();
-    assert_eq!(intake.accepted, 3);
-    assert!(!intake.every_record_timed);
-    let labels: Vec<_> = intake.streams.iter().map(|stream| stream.labels.to_string()).collect();
+    let request = decode(BodyKind::Json, body).unwrap();
+    assert_eq!(request.accepted, 3);
+    assert!(!request.every_record_timed);
+    let labels: Vec<_> = request.streams.iter().map(|stream| stream.labels.to_string()).collect();
     let unknown = "{service_name=\"unknown_service\"}";
     assert_eq!(labels, ["{service_name=\"api\"}", "{app=\"x\", n=\"3\", service_name=\"x\"}", unknown]);
-    let records = records(&intake);
+    let records = records(&request);
     assert_eq!((records[0].timestamp, records[0].line.as_str()), (NOW, "hi"));
     let fields: Vec<_> = records[0].metadata.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
     let want = [("service", "api"), ("level", "warn"), ("n", "1.5"), ("b", "true"), ("detected_level", "warn")];
@@ -549,18 +549,18 @@ fn ndjson_takes_time_line_labels_and_metadata_from_their_fields() {
 fn ndjson_groups_records_by_stream() {
     let line = |app: &str, n: usize| format!("{{\"ts\":{n},\"msg\":\"{n}\",\"labels\":{{\"app\":\"{app}\"}}}}\n");
     let body: String = (0..10).map(|n| line(if n % 2 == 0 { "even" } else { "odd" }, n)).collect();
-    let intake = decode(BodyKind::Json, body).unwrap();
+    let request = decode(BodyKind::Json, body).unwrap();
     let seconds = |seconds: i64| seconds * 1_000_000_000;
-    let times = |at: usize| intake.streams[at].records.iter().map(|record| record.timestamp).collect::<Vec<_>>();
+    let times = |at: usize| request.streams[at].records.iter().map(|record| record.timestamp).collect::<Vec<_>>();
     assert_eq!((times(0), times(1)), ([0, 2, 4, 6, 8].map(seconds).to_vec(), [1, 3, 5, 7, 9].map(seconds).to_vec()));
-    assert!(intake.every_record_timed);
+    assert!(request.every_record_timed);
 }
 
 #[test]
 fn service_field_becomes_a_label() {
     let body = r#"{"msg":"x","app":"second","service":"first","name":"no","labels":{"zone":"a"}}"#;
-    let intake = decode(BodyKind::Json, body).unwrap();
-    assert_eq!(intake.streams[0].labels.to_string(), "{service_name=\"first\", zone=\"a\"}");
+    let request = decode(BodyKind::Json, body).unwrap();
+    assert_eq!(request.streams[0].labels.to_string(), "{service_name=\"first\", zone=\"a\"}");
 }
 
 #[test]
@@ -568,9 +568,9 @@ fn content_types_choose_the_decoder() {
     assert_eq!(BodyKind::of_push(Some("application/json; charset=utf-8")), Ok(BodyKind::LokiJson));
     assert_eq!(BodyKind::of_push(Some("application/x-protobuf")), Ok(BodyKind::LokiProtobuf));
     assert_eq!(BodyKind::of_push(Some("text/whatever")), Ok(BodyKind::LokiProtobuf));
-    assert_eq!(BodyKind::of_push(None).unwrap_err().verdict(), Verdict::Malformed);
-    assert_eq!(BodyKind::of_push(Some("json")).unwrap_err().verdict(), Verdict::UnsupportedType);
+    assert_eq!(BodyKind::of_push(None).unwrap_err().status(), ErrorStatus::Malformed);
+    assert_eq!(BodyKind::of_push(Some("json")).unwrap_err().status(), ErrorStatus::UnsupportedType);
     assert_eq!(BodyKind::of_records(None), Ok(BodyKind::Records));
     assert_eq!(BodyKind::of_records(Some("application/x-ndjson")), Ok(BodyKind::Json));
-    assert_eq!(BodyKind::of_records(Some("image/png")).unwrap_err().verdict(), Verdict::UnsupportedType);
+    assert_eq!(BodyKind::of_records(Some("image/png")).unwrap_err().status(), ErrorStatus::UnsupportedType);
 }

@@ -15,14 +15,14 @@ use super::ProtocolError;
 
 /// Iterates over the fields of one message. Offsets are relative to the whole body.
 #[derive(Clone, Debug)]
-pub(super) struct Fields<'a> {
+pub(super) struct ProtobufFields<'a> {
     body: &'a [u8],
     at: usize,
     end: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Value {
+pub(super) enum WireValue {
     /// Wire type 0.
     Varint(u64),
     /// Wire type 2, as a range of the body.
@@ -31,7 +31,7 @@ pub(super) enum Value {
     Fixed(u64),
 }
 
-impl<'a> Fields<'a> {
+impl<'a> ProtobufFields<'a> {
     /// Reads the message in the range `message`, which must be within `body`.
     pub(super) fn new(body: &'a [u8], message: Range<usize>) -> Self {
         assert!(message.start <= message.end && message.end <= body.len());
@@ -78,23 +78,23 @@ impl<'a> Fields<'a> {
         }
     }
 
-    fn fixed(&mut self, bytes: u64) -> Result<Value, ProtocolError> {
+    fn fixed(&mut self, bytes: u64) -> Result<WireValue, ProtocolError> {
         let range = self.skip(bytes)?;
-        Ok(Value::Fixed(self.body[range].iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte))))
+        Ok(WireValue::Fixed(self.body[range].iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte))))
     }
 
     #[inline(always)]
-    fn field(&mut self) -> Result<(u32, Value), ProtocolError> {
+    fn field(&mut self) -> Result<(u32, WireValue), ProtocolError> {
         let start = self.at;
         let key = self.varint()?;
         let number = u32::try_from(key >> 3).ok().filter(|number| (1..1 << 29).contains(number));
         let number = number.ok_or_else(|| malformed(start, "a field number is out of range"))?;
         let value = match key & 7 {
-            0 => Value::Varint(self.varint()?),
+            0 => WireValue::Varint(self.varint()?),
             1 => self.fixed(8)?,
             2 => {
                 let length = self.varint()?;
-                Value::Bytes(self.skip(length)?)
+                WireValue::Bytes(self.skip(length)?)
             }
             5 => self.fixed(4)?,
             _ => return Err(malformed(start, "unknown wire type")),
@@ -103,8 +103,8 @@ impl<'a> Fields<'a> {
     }
 }
 
-impl Iterator for Fields<'_> {
-    type Item = Result<(u32, Value), ProtocolError>;
+impl Iterator for ProtobufFields<'_> {
+    type Item = Result<(u32, WireValue), ProtocolError>;
 
     /// Iteration ends after an error.
     #[inline(always)]
@@ -126,25 +126,25 @@ pub(super) fn malformed(at: usize, what: &'static str) -> ProtocolError {
 }
 
 /// Returns the byte range of a field that must have wire type 2.
-pub(super) fn bytes(value: Value, message: &Range<usize>) -> Result<Range<usize>, ProtocolError> {
+pub(super) fn bytes(value: WireValue, message: &Range<usize>) -> Result<Range<usize>, ProtocolError> {
     match value {
-        Value::Bytes(range) => Ok(range),
-        Value::Varint(_) | Value::Fixed(_) => Err(malformed(message.start, "a field has an unexpected wire type")),
+        WireValue::Bytes(range) => Ok(range),
+        WireValue::Varint(_) | WireValue::Fixed(_) => Err(malformed(message.start, "a field has an unexpected wire type")),
     }
 }
 
 /// Returns the value of a field that must have wire type 0.
-pub(super) fn number(value: Value, message: &Range<usize>) -> Result<u64, ProtocolError> {
+pub(super) fn number(value: WireValue, message: &Range<usize>) -> Result<u64, ProtocolError> {
     match value {
-        Value::Varint(number) => Ok(number),
-        Value::Bytes(_) | Value::Fixed(_) => Err(malformed(message.start, "a field has an unexpected wire type")),
+        WireValue::Varint(number) => Ok(number),
+        WireValue::Bytes(_) | WireValue::Fixed(_) => Err(malformed(message.start, "a field has an unexpected wire type")),
     }
 }
 
 /// Returns the bits of a field that must have wire type 1 or 5.
-pub(super) fn fixed(value: &Value, message: &Range<usize>) -> Result<u64, ProtocolError> {
+pub(super) fn fixed(value: &WireValue, message: &Range<usize>) -> Result<u64, ProtocolError> {
     match value {
-        Value::Fixed(bits) => Ok(*bits),
-        Value::Varint(_) | Value::Bytes(_) => Err(malformed(message.start, "a field has an unexpected wire type")),
+        WireValue::Fixed(bits) => Ok(*bits),
+        WireValue::Varint(_) | WireValue::Bytes(_) => Err(malformed(message.start, "a field has an unexpected wire type")),
     }
 }

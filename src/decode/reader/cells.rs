@@ -3,7 +3,7 @@
 use millpond_base::limits::DOCUMENT_MEMBERS_MAX;
 use millpond_base::record::Text;
 
-use crate::json::within;
+use crate::json::text_in_body;
 
 #[derive(Debug, Default)]
 pub(super) struct Cells {
@@ -35,14 +35,14 @@ pub(super) fn split(row: &Text, separator: char, is_quoted: bool) -> Cells {
                 cells.values.push(if has_quotes {
                     value.replace("\"\"", "\"").into()
                 } else {
-                    within(row.buffer(), value)
+                    text_in_body(row.buffer(), value)
                 });
                 rest = after.strip_prefix(separator);
                 continue;
             }
         }
         let next = text.split_once(separator).filter(|_| cells.values.len() < DOCUMENT_MEMBERS_MAX);
-        cells.values.push(within(row.buffer(), next.map_or(text, |(value, _)| value).trim_ascii()));
+        cells.values.push(text_in_body(row.buffer(), next.map_or(text, |(value, _)| value).trim_ascii()));
         rest = next.map(|(_, after)| after);
     }
     cells
@@ -57,7 +57,7 @@ pub(super) fn continue_row(line: &Text, separator: char) -> Option<(usize, bool)
     if after.is_empty() {
         return Some((1, false));
     }
-    let rest = split(&within(line.buffer(), after.strip_prefix(separator)?), separator, true);
+    let rest = split(&text_in_body(line.buffer(), after.strip_prefix(separator)?), separator, true);
     Some((1 + rest.values.len(), rest.is_open))
 }
 

@@ -1,10 +1,10 @@
 //! Detects table headers and converts rows into records.
 
 use millpond_base::record::Text;
-use millpond_base::time::{Moment, Time};
+use millpond_base::time::{TimeContext, ParsedTime};
 
 use super::cells::split;
-use crate::normalize::{Level, RawRecord, Role, role, time_of_value};
+use crate::normalize::{Level, RawRecord, MemberRole, role, time_of_value};
 
 const SEPARATORS: [char; 4] = ['|', ',', ';', '\t'];
 const NAME_BYTES_MAX: usize = 96;
@@ -18,7 +18,7 @@ enum TimeColumn {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Columns {
+pub(super) struct TableColumns {
     names: Vec<Text>,
     pub(super) separator: char,
     /// False for W3C logs, which do not quote values and write `-` for an empty one.
@@ -40,10 +40,10 @@ fn is_name(cell: &Text) -> bool {
 fn is_time_name(name: &Text) -> bool {
     let lower = name.as_str().to_ascii_lowercase();
     let has_word = lower.split([' ', '_', '-', '.', '(']).any(|word| matches!(word, "time" | "date" | "timestamp"));
-    has_word || matches!(role(name.as_bytes()), Role::Time(_))
+    has_word || matches!(role(name.as_bytes()), MemberRole::Time(_))
 }
 
-impl Columns {
+impl TableColumns {
     /// Parses a line as a header, if it looks like one.
     pub(super) fn of_header(line: &Text, is_expected: bool) -> Option<Self> {
         let splits = SEPARATORS.into_iter().map(|separator| (split(line, separator, true), separator));
@@ -71,7 +71,7 @@ impl Columns {
     pub(super) fn has_known_names(&self) -> bool {
         let is_known = |name: &Text| {
             let exact = ["level", "severity", "date and time", "date time", "date/time"];
-            role(name.as_bytes()) != Role::Other
+            role(name.as_bytes()) != MemberRole::Other
                 || exact.iter().any(|known| name.as_bytes().eq_ignore_ascii_case(known.as_bytes()))
         };
         let known = || self.names.iter().filter(|name| is_known(name));
@@ -89,50 +89,50 @@ impl Columns {
     }
 
     /// Returns true if the first row confirms that the line before it is a header.
-    pub(super) fn is_confirmed_by(&self, cells: &[Text], is_expected: bool, moment: &Moment) -> bool {
-        let is_timed = self.has_known_names() && self.find_time(cells, moment).is_some();
+    pub(super) fn is_confirmed_by(&self, cells: &[Text], is_expected: bool, time_context: &TimeContext) -> bool {
+        let is_timed = self.has_known_names() && self.find_time(cells, time_context).is_some();
         let is_typed = cells.iter().any(|cell| cell.as_bytes().first().is_some_and(u8::is_ascii_digit));
         let repeats_a_name = cells.iter().zip(&self.names).any(|(cell, name)| cell == name && !cell.is_empty());
         is_timed
             || cells.len() == self.names.len() && !repeats_a_name && (is_expected || is_typed || self.has_known_names())
     }
 
-    fn read_time(&self, column: TimeColumn, cells: &[Text], moment: &Moment) -> Time {
+    fn read_time(&self, column: TimeColumn, cells: &[Text], time_context: &TimeContext) -> ParsedTime {
         let cell = |at: usize| cells.get(at).map_or("", Text::as_str);
         match column {
-            TimeColumn::One(at) if cell(at).is_empty() => Time::Absent,
-            TimeColumn::One(at) => time_of_value(cell(at), moment),
-            TimeColumn::Pair { date, time } => moment.parse(&format!("{} {}", cell(date), cell(time))),
+            TimeColumn::One(at) if cell(at).is_empty() => ParsedTime::Absent,
+            TimeColumn::One(at) => time_of_value(cell(at), time_context),
+            TimeColumn::Pair { date, time } => time_context.parse(&format!("{} {}", cell(date), cell(time))),
         }
     }
 
     /// Finds the timestamp column, preferring columns with a timestamp name. Any other column must hold a formatted date, because a large
     /// number could be anything.
-    fn find_time(&self, cells: &[Text], moment: &Moment) -> Option<TimeColumn> {
+    fn find_time(&self, cells: &[Text], time_context: &TimeContext) -> Option<TimeColumn> {
         let named =
             |wanted: &str| self.names.iter().position(|name| name.as_bytes().eq_ignore_ascii_case(wanted.as_bytes()));
         let pair = named("date").zip(named("time")).map(|(date, time)| TimeColumn::Pair { date, time });
         let mut by_name: Vec<usize> = (0..self.names.len()).filter(|at| is_time_name(&self.names[*at])).collect();
-        by_name.sort_by_key(|at| if let Role::Time(rank) = role(self.names[*at].as_bytes()) { rank } else { u8::MAX });
+        by_name.sort_by_key(|at| if let MemberRole::Time(rank) = role(self.names[*at].as_bytes()) { rank } else { u8::MAX });
         let by_value = (0..cells.len()).filter(|at| cells[*at].as_bytes().contains(&b':'));
         let mut candidates = pair.into_iter().chain(by_name.into_iter().chain(by_value).map(TimeColumn::One));
-        candidates.find(|column| self.read_time(*column, cells, moment).is_readable())
+        candidates.find(|column| self.read_time(*column, cells, time_context).is_readable())
     }
 
     /// Converts a row into a record. Returns `None` if the line has no separator.
-    pub(super) fn record(&mut self, row: &Text, mut cells: Vec<Text>, moment: &Moment) -> Option<RawRecord> {
+    pub(super) fn record(&mut self, row: &Text, mut cells: Vec<Text>, time_context: &TimeContext) -> Option<RawRecord> {
         // CloudFront separates names with spaces but values with tabs. Exchange quotes its values.
         if !self.is_quoted && (self.separator == ',' || row.as_bytes().contains(&b'\t')) {
             cells = if self.separator == ',' { split(row, ',', true) } else { split(row, '\t', false) }.values;
         }
         (cells.len() > 1).then_some(())?;
-        let utc = Moment::utc(moment.now);
-        let moment = if self.is_utc { &utc } else { moment };
-        self.time = self.time.or_else(|| self.find_time(&cells, moment));
+        let utc = TimeContext::utc(time_context.now);
+        let time_context = if self.is_utc { &utc } else { time_context };
+        self.time = self.time.or_else(|| self.find_time(&cells, time_context));
         let time = match self.time {
-            Some(column) => self.read_time(column, &cells, moment),
-            None if self.names.iter().any(|name| matches!(role(name.as_bytes()), Role::Time(_))) => Time::Invalid,
-            None => super::line::search(row.as_bytes(), moment).unwrap_or_default(),
+            Some(column) => self.read_time(column, &cells, time_context),
+            None if self.names.iter().any(|name| matches!(role(name.as_bytes()), MemberRole::Time(_))) => ParsedTime::Invalid,
+            None => super::line::search(row.as_bytes(), time_context).unwrap_or_default(),
         };
         let name = |at: usize| {
             self.names

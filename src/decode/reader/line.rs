@@ -1,10 +1,10 @@
 //! Parses text lines: extracts the timestamp and strips a container runtime's prefix. Everything else stays in the text.
 
 use millpond_base::record::Text;
-use millpond_base::time::{MONTHS, Moment, Time};
+use millpond_base::time::{MONTHS, TimeContext, ParsedTime};
 
-use super::parts::Part;
-use super::trace::Shape;
+use super::parts::LinePart;
+use super::trace::TraceLineKind;
 use crate::normalize::{RawRecord, SEVERITIES, split_priority, time_of_value, without_colors_at_start};
 
 /// How far into a line its timestamp may start.
@@ -13,9 +13,9 @@ const SEARCHED_BYTES: usize = 256;
 const WORDS_BEFORE_MAX: usize = 3;
 
 /// Parses a line. If a container runtime wrote it, also returns its stream and whether it completes a line.
-pub(super) fn read(text: Text, moment: &Moment) -> (RawRecord, Option<Part>) {
+pub(super) fn read(text: Text, time_context: &TimeContext) -> (RawRecord, Option<LinePart>) {
     let (line, mut record) = (text.as_bytes(), RawRecord::default());
-    match moment.parse_start(line) {
+    match time_context.parse_start(line) {
         Some((time, length)) => {
             record.time = time;
             if let Some((part, rest)) = container(&line[length..]) {
@@ -27,7 +27,7 @@ pub(super) fn read(text: Text, moment: &Moment) -> (RawRecord, Option<Part>) {
         None => {
             let (severity, rest) = priority(line).map_or((None, line), |(severity, rest)| (Some(severity), rest));
             record.field("severity", severity.map(Text::from_static));
-            record.time = search(rest, moment).unwrap_or_default();
+            record.time = search(rest, time_context).unwrap_or_default();
         }
     }
     record.text = text;
@@ -35,7 +35,7 @@ pub(super) fn read(text: Text, moment: &Moment) -> (RawRecord, Option<Part>) {
 }
 
 /// Parses the ` stdout F text` that container runtimes write after the timestamp.
-fn container(rest: &[u8]) -> Option<(Part, &[u8])> {
+fn container(rest: &[u8]) -> Option<(LinePart, &[u8])> {
     let (output, rest) = match rest.strip_prefix(b" std")? {
         [b'o', b'u', b't', b' ', rest @ ..] => ("stdout", rest),
         [b'e', b'r', b'r', b' ', rest @ ..] => ("stderr", rest),
@@ -43,7 +43,7 @@ fn container(rest: &[u8]) -> Option<(Part, &[u8])> {
     };
     let end = memchr::memchr(b' ', rest).unwrap_or(rest.len());
     let ([flag @ (b'F' | b'P')] | [flag @ (b'F' | b'P'), b':', ..]) = &rest[..end] else { return None };
-    Some((Part { output: Text::from_static(output), is_last: *flag == b'F' }, rest.get(end + 1..).unwrap_or_default()))
+    Some((LinePart { output: Text::from_static(output), is_last: *flag == b'F' }, rest.get(end + 1..).unwrap_or_default()))
 }
 
 /// Parses a syslog priority such as `<165>` and an optional version. Returns the severity and the rest.
@@ -53,36 +53,36 @@ fn priority(line: &[u8]) -> Option<(&'static str, &[u8])> {
 }
 
 /// Finds the timestamp of a line, ignoring dates in the middle of a sentence.
-pub(super) fn search(line: &[u8], moment: &Moment) -> Option<Time> {
+pub(super) fn search(line: &[u8], time_context: &TimeContext) -> Option<ParsedTime> {
     let line = without_colors_at_start(line);
     // W3C logs are in UTC.
     if let Some(date) = line.strip_prefix(b"#Date: ") {
-        return at_start(date, &Moment::utc(moment.now));
+        return at_start(date, &TimeContext::utc(time_context.now));
     }
     let searched = &line[..line.len().min(SEARCHED_BYTES)];
     let marked = |at: usize| match line[at] {
-        b'[' => at_start(&line[at + 1..], moment).or_else(|| unix_time(&line[1..], moment).filter(|_| at == 0)),
-        _ => of_key(&line[..at], &line[at + 1..], moment),
+        b'[' => at_start(&line[at + 1..], time_context).or_else(|| unix_time(&line[1..], time_context).filter(|_| at == 0)),
+        _ => of_key(&line[..at], &line[at + 1..], time_context),
     };
-    let time = after_header(line, moment)
-        .or_else(|| klog(line, moment))
-        .or_else(|| unix_time(line, moment))
+    let time = after_header(line, time_context)
+        .or_else(|| klog(line, time_context))
+        .or_else(|| unix_time(line, time_context))
         .or_else(|| memchr::memchr2_iter(b'[', b'=', searched).find_map(marked));
     // The message of an exception may quote any date.
-    time.filter(|_| !matches!(Shape::of(line), Shape::Header | Shape::Cause | Shape::Uncaught))
+    time.filter(|_| !matches!(TraceLineKind::of(line), TraceLineKind::Header | TraceLineKind::Cause | TraceLineKind::Uncaught))
 }
 
-fn at_start(text: &[u8], moment: &Moment) -> Option<Time> {
-    moment.parse_start(text).map(|(time, _)| time)
+fn at_start(text: &[u8], time_context: &TimeContext) -> Option<ParsedTime> {
+    time_context.parse_start(text).map(|(time, _)| time)
 }
 
 /// Finds a timestamp after a short header: `INFO 2026-..`, `https 2026-..`, `1:M 21 Dec 2026 ..`, `# Time: 2026-..`, `"2026-..",`.
-fn after_header(line: &[u8], moment: &Moment) -> Option<Time> {
+fn after_header(line: &[u8], time_context: &TimeContext) -> Option<ParsedTime> {
     const PLAIN_WORDS: [&str; 12] =
         ["http", "https", "grpcs", "ws", "wss", "tls", "trace", "debug", "info", "warn", "warning", "error"];
     let mut rest = line;
     for _ in 0..=WORDS_BEFORE_MAX {
-        if let Some(time) = at_start(rest.strip_prefix(b"\"").unwrap_or(rest), moment) {
+        if let Some(time) = at_start(rest.strip_prefix(b"\"").unwrap_or(rest), time_context) {
             return Some(time);
         }
         let length =
@@ -103,19 +103,19 @@ fn after_header(line: &[u8], moment: &Moment) -> Option<Time> {
 }
 
 /// Parses `1797883200.123` (Squid, auditd) or `1797883200]` (Nagios). Ten bare digits could be any number.
-fn unix_time(text: &[u8], moment: &Moment) -> Option<Time> {
+fn unix_time(text: &[u8], time_context: &TimeContext) -> Option<ParsedTime> {
     matches!(text.get(10)?, b'.' | b']').then_some(())?;
     let length = text.iter().take(32).take_while(|byte| byte.is_ascii_digit() || **byte == b'.').count();
-    let nanos = time_of_value(std::str::from_utf8(&text[..length]).ok()?, moment).nanos()?;
-    (!moment.is_ahead(nanos)).then_some(Time::At(nanos))
+    let nanos = time_of_value(std::str::from_utf8(&text[..length]).ok()?, time_context).nanos()?;
+    (!time_context.is_ahead(nanos)).then_some(ParsedTime::At(nanos))
 }
 
 /// Parses the timestamp in a logfmt pair, given the text before and after its `=`.
-fn of_key(before: &[u8], value: &[u8], moment: &Moment) -> Option<Time> {
+fn of_key(before: &[u8], value: &[u8], time_context: &TimeContext) -> Option<ParsedTime> {
     let mut words = before.rsplit(|byte| *byte == b' ');
     let key = words.next()?;
     if key == b"msg" {
-        return unix_time(value.strip_prefix(b"audit(")?, moment);
+        return unix_time(value.strip_prefix(b"audit(")?, time_context);
     }
     let is_key = matches!(key, b"time" | b"ts" | b"timestamp" | b"t" | b"@timestamp");
     (is_key && memchr::memchr_iter(b'"', before).count().is_multiple_of(2)).then_some(())?;
@@ -128,14 +128,14 @@ fn of_key(before: &[u8], value: &[u8], moment: &Moment) -> Option<Time> {
         std::str::from_utf8(zone.split(|byte| *byte == b'"').next()?).ok()
     };
     let time = date.map_or_else(
-        || time_of_value(text, moment),
-        |date| moment.parse(&format!("{date} {text} {}", zone().unwrap_or_default())),
+        || time_of_value(text, time_context),
+        |date| time_context.parse(&format!("{date} {text} {}", zone().unwrap_or_default())),
     );
-    time.is_readable().then_some(time).or_else(|| at_start(value, moment))
+    time.is_readable().then_some(time).or_else(|| at_start(value, time_context))
 }
 
 /// Parses Kubernetes klog lines such as `I1221 20:00:00.123456 7 main.go:12] text`.
-fn klog(line: &[u8], moment: &Moment) -> Option<Time> {
+fn klog(line: &[u8], time_context: &TimeContext) -> Option<ParsedTime> {
     let (level, date) = (line.first()?, line.get(1..5)?);
     if !b"IWEF".contains(level) || !date.iter().all(u8::is_ascii_digit) {
         return None;
@@ -143,5 +143,5 @@ fn klog(line: &[u8], moment: &Moment) -> Option<Time> {
     let (month, day) = std::str::from_utf8(date).ok()?.split_at(2);
     let month = std::str::from_utf8(*MONTHS.get(month.parse::<usize>().ok()?.checked_sub(1)?)?).ok()?;
     let clock = line.get(5..)?.strip_prefix(b" ")?.split(|byte| *byte == b' ').next()?;
-    Some(moment.parse(&format!("{month} {day} {}", std::str::from_utf8(clock).ok()?)))
+    Some(time_context.parse(&format!("{month} {day} {}", std::str::from_utf8(clock).ok()?)))
 }

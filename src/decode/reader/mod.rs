@@ -37,26 +37,26 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use self::multiline::Joiner;
+use self::multiline::MultilineJoiner;
 pub use self::multiline::Multiline;
-use self::parts::{Part, Parts};
-use self::split::{Form, Piece, Splitter};
-use self::table::{Output, Table};
+use self::parts::{LinePart, PartialLines};
+use self::split::{Delimiting, RecordSlice, RecordSplitter};
+use self::table::{TableOutput, TableReader};
 use crate::encoding;
-pub use crate::encoding::{Encoding, SNIFFED_BYTES, Unreadable, sniff};
+pub use crate::encoding::{TextEncoding, SNIFFED_BYTES, NotText, sniff};
 use crate::normalize::RawRecord;
 use millpond_base::limits::LINE_BYTES_MAX;
 use millpond_base::record::Text;
-use millpond_base::time::{DateEvidence, Moment, Time};
+use millpond_base::time::{DateEvidence, TimeContext, ParsedTime};
 
 /// The expected input format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Manner {
+pub enum InputFormat {
     /// Detect the format per record. A line that is not JSON is text.
     #[default]
-    Any,
+    Auto,
     /// Use `Json` or `Text` for the whole input, depending on the first record.
-    First,
+    FromFirstRecord,
     /// Every line is text.
     Text,
     /// Every record must be a JSON object. Anything else is rejected.
@@ -65,7 +65,7 @@ pub enum Manner {
 
 /// A record and its position in the input.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Entry {
+pub struct ReadRecord {
     /// The number of its first line, starting at 1.
     pub line: usize,
     pub record: RawRecord,
@@ -73,32 +73,32 @@ pub struct Entry {
 
 /// Input that could not be read as a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refused {
+pub struct ReadError {
     /// The number of its first line, starting at 1.
     pub line: usize,
     /// The byte position in that line, starting at 1, if known.
     pub column: Option<usize>,
-    pub why: Why,
+    pub why: ReadErrorKind,
 }
 
 /// The reason that input could not be read as a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Why {
+pub enum ReadErrorKind {
     /// A JSON object was required, and the input is not one.
     Malformed,
     /// The input exceeds the line size limit.
     TooLong,
 }
 
-impl fmt::Display for Refused {
+impl fmt::Display for ReadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "line {}", self.line)?;
         if let Some(column) = self.column {
             write!(f, ", column {column}")?;
         }
         match self.why {
-            Why::Malformed => f.write_str(": not a valid JSON object"),
-            Why::TooLong => write!(f, ": more than {LINE_BYTES_MAX} bytes"),
+            ReadErrorKind::Malformed => f.write_str(": not a valid JSON object"),
+            ReadErrorKind::TooLong => write!(f, ": more than {LINE_BYTES_MAX} bytes"),
         }
     }
 }
@@ -114,49 +114,49 @@ pub struct FileOptions {
 
 /// Reads one file or body.
 #[derive(Debug)]
-pub struct Reader {
-    manner: Manner,
-    moment: Moment,
+pub struct LogReader {
+    format: InputFormat,
+    time_context: TimeContext,
     is_explicit: bool,
-    splitter: Splitter,
-    table: Option<Table>,
-    parts: Parts,
-    joiner: Joiner,
+    splitter: RecordSplitter,
+    table: Option<TableReader>,
+    parts: PartialLines,
+    joiner: MultilineJoiner,
     /// The most recent timestamp of a text line. Lines without a timestamp inherit it.
-    last: Time,
-    found: VecDeque<Result<Entry, Refused>>,
+    last: ParsedTime,
+    ready: VecDeque<Result<ReadRecord, ReadError>>,
 }
 
-impl Reader {
+impl LogReader {
     /// Creates a reader for a request body.
-    pub fn new(manner: Manner, moment: Moment) -> Self {
+    pub fn new(format: InputFormat, time_context: TimeContext) -> Self {
         Self {
-            manner,
-            moment,
+            format,
+            time_context,
             is_explicit: false,
-            splitter: Splitter::new(manner),
+            splitter: RecordSplitter::new(format),
             table: None,
-            parts: Parts::default(),
-            joiner: Joiner::new(Multiline::Off),
-            last: Time::Absent,
-            found: VecDeque::new(),
+            parts: PartialLines::default(),
+            joiner: MultilineJoiner::new(Multiline::Off),
+            last: ParsedTime::Absent,
+            ready: VecDeque::new(),
         }
     }
 
     /// Creates a reader for `/api/v1/records`, which keeps the sender's timestamps and labels. See
     /// [`crate::normalize::Source::is_explicit`].
-    pub fn explicit(manner: Manner, moment: Moment) -> Self {
-        Self { is_explicit: true, ..Self::new(manner, moment) }
+    pub fn explicit(format: InputFormat, time_context: TimeContext) -> Self {
+        Self { is_explicit: true, ..Self::new(format, time_context) }
     }
 
-    /// Creates a reader for a file. [`Manner::Text`] disables multi-line joining and table detection.
-    pub fn of_file(manner: Manner, moment: Moment, options: FileOptions) -> Self {
-        let mut reader = Self::new(manner, moment);
-        if manner != Manner::Text {
+    /// Creates a reader for a file. [`InputFormat::Text`] disables multi-line joining and table detection.
+    pub fn of_file(format: InputFormat, time_context: TimeContext, options: FileOptions) -> Self {
+        let mut reader = Self::new(format, time_context);
+        if format != InputFormat::Text {
             reader.splitter.unwraps = true;
             let may_be_table = options.is_table || !matches!(options.multiline, Multiline::Start(_));
-            reader.table = (manner == Manner::Any && may_be_table).then(|| Table::new(options.is_table));
-            reader.joiner = Joiner::new(options.multiline);
+            reader.table = (format == InputFormat::Auto && may_be_table).then(|| TableReader::new(options.is_table));
+            reader.joiner = MultilineJoiner::new(options.multiline);
         }
         reader
     }
@@ -169,7 +169,7 @@ impl Reader {
     }
 
     /// Scans a whole input only to collect evidence about its day/month order.
-    pub fn survey_dates(mut self, mut evidence: DateEvidence, pieces: impl Iterator<Item = Bytes>) -> DateEvidence {
+    pub fn scan_date_order(mut self, mut evidence: DateEvidence, pieces: impl Iterator<Item = Bytes>) -> DateEvidence {
         for piece in pieces.map(Some).chain([None]) {
             match piece {
                 Some(piece) => self.feed(piece),
@@ -193,7 +193,7 @@ impl Reader {
 
     /// Signals that the current end of the file was reached. Later lines are new, so they do not inherit an earlier timestamp.
     pub fn caught_up(&mut self) {
-        self.last = Time::Absent;
+        self.last = ParsedTime::Absent;
     }
 
     /// Signals that the writer is idle, which releases the lines held for a continuation.
@@ -203,18 +203,18 @@ impl Reader {
     }
 
     /// Updates the current time.
-    pub fn is_now(&mut self, now: i64) {
-        self.moment.now = now;
+    pub fn set_now(&mut self, now: i64) {
+        self.time_context.now = now;
     }
 
     /// Returns true if there is incomplete input: an unterminated line, a partial container line, or an open wrapper.
-    pub fn has_begun(&self) -> bool {
-        self.splitter.has_begun() || self.splitter.is_in_wrapper() || !self.parts.is_empty()
+    pub fn has_partial_input(&self) -> bool {
+        self.splitter.has_partial_input() || self.splitter.is_in_wrapper() || !self.parts.is_empty()
     }
 
     /// Returns the number of complete lines held back for a continuation.
     pub fn lines_held(&self) -> usize {
-        let first = self.joiner.first_line().into_iter().chain(self.table.as_ref().and_then(Table::first_line)).min();
+        let first = self.joiner.first_line().into_iter().chain(self.table.as_ref().and_then(TableReader::first_line)).min();
         first.map_or(0, |first| self.splitter.line().saturating_sub(first))
     }
 
@@ -224,16 +224,16 @@ impl Reader {
     }
 
     /// Returns the next record or error, or `None` if more input is needed.
-    pub fn next_entry(&mut self) -> Option<Result<Entry, Refused>> {
+    pub fn next_entry(&mut self) -> Option<Result<ReadRecord, ReadError>> {
         loop {
-            if let Some(found) = self.found.pop_front() {
+            if let Some(found) = self.ready.pop_front() {
                 return Some(found);
             }
             match self.splitter.next() {
                 Some(piece) => self.read(piece),
-                None if self.splitter.is_over() => {
+                None if self.splitter.is_finished() => {
                     self.flush(true);
-                    return self.found.pop_front();
+                    return self.ready.pop_front();
                 }
                 None => return None,
             }
@@ -241,102 +241,102 @@ impl Reader {
     }
 
     fn flush(&mut self, is_end: bool) {
-        self.with_table(|table, moment, out| table.flush(is_end, moment, out));
+        self.with_table(|table, time_context, out| table.flush(is_end, time_context, out));
         while is_end && let Some((entry, output)) = self.parts.take_any() {
-            self.take_of_container(entry, output);
+            self.push_container_line(entry, output);
         }
-        self.joiner.flush(&mut self.found);
+        self.joiner.flush(&mut self.ready);
     }
 
-    fn with_table(&mut self, step: impl FnOnce(&mut Table, &Moment, &mut Vec<Output>)) {
+    fn with_table(&mut self, step: impl FnOnce(&mut TableReader, &TimeContext, &mut Vec<TableOutput>)) {
         let (Some(table), mut outputs) = (&mut self.table, Vec::new()) else { return };
-        step(table, &self.moment, &mut outputs);
+        step(table, &self.time_context, &mut outputs);
         for output in outputs {
             match output {
-                Output::Row(entry) => self.emit(Ok(entry)),
-                Output::Other(line, text) => self.read_record(line, text.buffer(), Form::Lines),
+                TableOutput::Row(entry) => self.emit(Ok(entry)),
+                TableOutput::Other(line, text) => self.read_record(line, text.buffer(), Delimiting::Lines),
             }
         }
     }
 
-    fn read(&mut self, piece: Piece) {
-        let Piece { line, bytes, is_cut, form } = piece;
-        if !is_cut && form == Form::Lines && self.table.as_ref().is_some_and(|table| table.wants(&bytes)) {
-            return self.with_table(|table, moment, out| table.push((line, encoding::text(&bytes)), moment, out));
+    fn read(&mut self, piece: RecordSlice) {
+        let RecordSlice { line, bytes, is_truncated, form } = piece;
+        if !is_truncated && form == Delimiting::Lines && self.table.as_ref().is_some_and(|table| table.wants(&bytes)) {
+            return self.with_table(|table, time_context, out| table.push((line, encoding::text(&bytes)), time_context, out));
         }
         if self.table.as_ref().is_some_and(|table| table.first_line().is_some()) {
             self.flush(false);
         }
-        if !is_cut {
+        if !is_truncated {
             return self.read_record(line, &bytes, form);
         }
         // The caller detects truncation by the text's length, but stripping leading zero bytes can bring it under the limit.
         let text = encoding::text(&bytes);
         if text.len() <= LINE_BYTES_MAX {
-            return self.emit(Err(Refused { line, column: None, why: Why::TooLong }));
+            return self.emit(Err(ReadError { line, column: None, why: ReadErrorKind::TooLong }));
         }
-        let time = Some(line::read(text.clone(), &self.moment).0.time).filter(|time| *time != Time::Absent);
-        self.emit(Ok(Entry {
+        let time = Some(line::read(text.clone(), &self.time_context).0.time).filter(|time| *time != ParsedTime::Absent);
+        self.emit(Ok(ReadRecord {
             line,
             record: RawRecord { time: time.unwrap_or(self.last), text, ..RawRecord::default() },
         }));
     }
 
-    fn read_record(&mut self, line: usize, bytes: &Bytes, form: Form) {
-        let is_object = form == Form::Objects || bytes.trim_ascii_start().starts_with(b"{");
-        if self.manner == Manner::First {
-            self.manner = if is_object { Manner::Json } else { Manner::Text };
+    fn read_record(&mut self, line: usize, bytes: &Bytes, form: Delimiting) {
+        let is_object = form == Delimiting::Objects || bytes.trim_ascii_start().starts_with(b"{");
+        if self.format == InputFormat::FromFirstRecord {
+            self.format = if is_object { InputFormat::Json } else { InputFormat::Text };
         }
-        if self.manner == Manner::Text
-            || self.manner == Manner::Any && (!is_object || self.joiner.is_continued_by(bytes))
+        if self.format == InputFormat::Text
+            || self.format == InputFormat::Auto && (!is_object || self.joiner.is_continued_by(bytes))
         {
             return self.read_text(line, encoding::text(bytes));
         }
-        match object::read(bytes, &self.moment, self.is_explicit) {
-            Ok((record, Some(part))) => self.take_part(Entry { line, record }, part),
+        match object::read(bytes, &self.time_context, self.is_explicit) {
+            Ok((record, Some(part))) => self.take_part(ReadRecord { line, record }, part),
             Ok((mut record, None)) => {
                 if let shared @ [_, ..] = self.splitter.shared_fields() {
                     record.fields.splice(..0, shared.iter().cloned());
                 }
-                self.emit(Ok(Entry { line, record }));
+                self.emit(Ok(ReadRecord { line, record }));
             }
-            Err(_) if self.manner == Manner::Any => self.read_text(line, encoding::text(bytes)),
+            Err(_) if self.format == InputFormat::Auto => self.read_text(line, encoding::text(bytes)),
             Err(column) => {
-                let column = (form == Form::Lines).then_some(column);
-                self.emit(Err(Refused { line, column, why: Why::Malformed }));
+                let column = (form == Delimiting::Lines).then_some(column);
+                self.emit(Err(ReadError { line, column, why: ReadErrorKind::Malformed }));
             }
         }
     }
 
     fn read_text(&mut self, line: usize, text: Text) {
-        let (mut record, part) = line::read(text, &self.moment);
+        let (mut record, part) = line::read(text, &self.time_context);
         if let Some(part) = part {
-            return self.take_part(Entry { line, record }, part);
+            return self.take_part(ReadRecord { line, record }, part);
         }
-        let is_timed = record.time != Time::Absent;
+        let is_timed = record.time != ParsedTime::Absent;
         if is_timed {
             self.last = record.time;
         } else {
             record.time = self.last;
         }
-        self.joiner.push(multiline::Line { entry: Entry { line, record }, is_timed, output: None }, &mut self.found);
+        self.joiner.push(multiline::TextLine { entry: ReadRecord { line, record }, is_timed, output: None }, &mut self.ready);
     }
 
-    fn take_part(&mut self, entry: Entry, part: Part) {
+    fn take_part(&mut self, entry: ReadRecord, part: LinePart) {
         if let Some(whole) = self.parts.join(entry, &part) {
-            self.take_of_container(whole, part.output);
+            self.push_container_line(whole, part.output);
         }
     }
 
-    fn take_of_container(&mut self, entry: Entry, output: Text) {
+    fn push_container_line(&mut self, entry: ReadRecord, output: Text) {
         let text = entry.record.text.as_bytes();
-        let is_timed = text.starts_with(b"{") || line::search(text, &self.moment).is_some();
-        self.joiner.push(multiline::Line { entry, is_timed, output: Some(output) }, &mut self.found);
+        let is_timed = text.starts_with(b"{") || line::search(text, &self.time_context).is_some();
+        self.joiner.push(multiline::TextLine { entry, is_timed, output: Some(output) }, &mut self.ready);
     }
 
     /// Emits an item that is never joined, after flushing the lines before it.
-    fn emit(&mut self, found: Result<Entry, Refused>) {
-        self.joiner.flush(&mut self.found);
-        self.found.push_back(found);
+    fn emit(&mut self, found: Result<ReadRecord, ReadError>) {
+        self.joiner.flush(&mut self.ready);
+        self.ready.push_back(found);
     }
 }

@@ -10,8 +10,8 @@ use millpond_base::limits::LINE_BYTES_MAX;
 use millpond_base::record::Text;
 use regex_automata::meta::Regex;
 
-use super::Entry;
-use super::trace::{self, Shape};
+use super::ReadRecord;
+use super::trace::{self, TraceLineKind};
 use crate::normalize::{Level, level_of_line};
 
 /// The maximum number of lines between the start of a trace and its first frame.
@@ -45,15 +45,15 @@ impl FromStr for Multiline {
 }
 
 #[derive(Debug)]
-pub(super) struct Line {
-    pub(super) entry: Entry,
+pub(super) struct TextLine {
+    pub(super) entry: ReadRecord,
     /// Whether its text has a timestamp.
     pub(super) is_timed: bool,
     /// The container's output stream (stdout or stderr), if a container wrote the line.
     pub(super) output: Option<Text>,
 }
 
-impl Line {
+impl TextLine {
     fn bytes(&self) -> &[u8] {
         self.entry.record.text.as_bytes()
     }
@@ -61,7 +61,7 @@ impl Line {
 
 /// The kind of text at the end of the open record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum State {
+enum TraceState {
     /// Not a stack trace so far.
     #[default]
     Plain,
@@ -80,24 +80,24 @@ enum State {
 }
 
 #[derive(Debug)]
-pub(super) struct Joiner {
+pub(super) struct MultilineJoiner {
     mode: Multiline,
     /// The first line of the open record.
-    first: Option<Line>,
+    first: Option<TextLine>,
     /// The record's text, once it has several lines. `last_line` is the number of its last line.
     joined: String,
     last_line: usize,
-    state: State,
-    candidates: Vec<Line>,
+    state: TraceState,
+    candidates: Vec<TextLine>,
     /// Whether the candidates are a multi-line message, which any line without a level marker continues.
     is_in_message: bool,
     /// Lines from the container's other output stream, deferred until the trace ends.
-    deferred: Vec<Line>,
+    deferred: Vec<TextLine>,
 }
 
-type Out = VecDeque<Result<Entry, super::Refused>>;
+type Out = VecDeque<Result<ReadRecord, super::ReadError>>;
 
-impl Joiner {
+impl MultilineJoiner {
     pub(super) fn new(mode: Multiline) -> Self {
         let (first, joined, last_line, state, candidates, deferred) = Default::default();
         Self { mode, first, joined, last_line, state, candidates, is_in_message: false, deferred }
@@ -114,9 +114,9 @@ impl Joiner {
         is_open && matches!(&self.mode, Multiline::Start(start) if !start.is_match(line))
     }
 
-    pub(super) fn push(&mut self, line: Line, out: &mut Out) {
+    pub(super) fn push(&mut self, line: TextLine, out: &mut Out) {
         while self.first.as_ref().or(self.candidates.first()).is_some_and(|open| open.output != line.output) {
-            if self.state != State::Plain && self.deferred.len() < DEFERRED_MAX {
+            if self.state != TraceState::Plain && self.deferred.len() < DEFERRED_MAX {
                 return self.deferred.push(line);
             }
             self.end_record(out);
@@ -124,8 +124,8 @@ impl Joiner {
         }
         match &self.mode {
             Multiline::Off => out.push_back(Ok(line.entry)),
-            Multiline::Start(start) if start.is_match(line.bytes()) => self.begin(line, State::Plain, out),
-            Multiline::Start(_) => self.append(line, State::Frames, out),
+            Multiline::Start(start) if start.is_match(line.bytes()) => self.begin(line, TraceState::Plain, out),
+            Multiline::Start(_) => self.append(line, TraceState::Frames, out),
             Multiline::Traces => self.push_to_trace(line, out),
         }
     }
@@ -142,48 +142,48 @@ impl Joiner {
         std::mem::take(&mut self.deferred).into_iter().for_each(|line| self.push(line, out));
     }
 
-    fn push_to_trace(&mut self, line: Line, out: &mut Out) {
+    fn push_to_trace(&mut self, line: TextLine, out: &mut Out) {
         let bytes = line.bytes();
         if line.is_timed && !bytes.first().is_some_and(u8::is_ascii_whitespace) {
             let is_traceback = bytes.ends_with(b"Traceback (most recent call last):");
-            return self.begin(line, if is_traceback { State::PythonFrames } else { State::Plain }, out);
+            return self.begin(line, if is_traceback { TraceState::PythonFrames } else { TraceState::Plain }, out);
         }
-        let (shape, is_indented) = (Shape::of(bytes), bytes.first().is_some_and(u8::is_ascii_whitespace));
+        let (shape, is_indented) = (TraceLineKind::of(bytes), bytes.first().is_some_and(u8::is_ascii_whitespace));
         match (self.state, shape) {
-            (State::Properties, _) if is_indented => self.append(line, State::Properties, out),
-            (State::Properties, _) if bytes == b"}" => self.append(line, State::Frames, out),
-            (State::PythonFrames, _) if is_indented || shape == Shape::Blank => {
-                self.append(line, State::PythonFrames, out)
+            (TraceState::Properties, _) if is_indented => self.append(line, TraceState::Properties, out),
+            (TraceState::Properties, _) if bytes == b"}" => self.append(line, TraceState::Frames, out),
+            (TraceState::PythonFrames, _) if is_indented || shape == TraceLineKind::Blank => {
+                self.append(line, TraceState::PythonFrames, out)
             }
-            (State::PythonFrames, Shape::Header | Shape::Other) => self.append(line, State::PythonEnd, out),
-            (State::PythonFrames | State::PythonEnd, Shape::Chained) => self.confirm(line, State::PythonChained, out),
+            (TraceState::PythonFrames, TraceLineKind::Header | TraceLineKind::Other) => self.append(line, TraceState::PythonEnd, out),
+            (TraceState::PythonFrames | TraceState::PythonEnd, TraceLineKind::Chained) => self.confirm(line, TraceState::PythonChained, out),
             // If records start with a timestamp, a line without one must continue the exception message.
-            (State::PythonEnd, Shape::Header | Shape::Indented | Shape::Other) if self.is_timed() => {
-                self.confirm(line, State::PythonEnd, out);
+            (TraceState::PythonEnd, TraceLineKind::Header | TraceLineKind::Indented | TraceLineKind::Other) if self.is_timed() => {
+                self.confirm(line, TraceState::PythonEnd, out);
             }
-            (State::PythonChained, Shape::Traceback) => self.confirm(line, State::PythonFrames, out),
-            (State::Go, _) if shape == Shape::Goroutine || trace::is_of_go(bytes) => self.confirm(line, State::Go, out),
-            (State::Frames, _) if trace::is_node_version(bytes) && self.has_only_blank_candidates() => {
-                self.confirm(line, State::Frames, out);
+            (TraceState::PythonChained, TraceLineKind::Traceback) => self.confirm(line, TraceState::PythonFrames, out),
+            (TraceState::Go, _) if shape == TraceLineKind::Goroutine || trace::continues_go_panic(bytes) => self.confirm(line, TraceState::Go, out),
+            (TraceState::Frames, _) if trace::is_node_version(bytes) && self.has_only_blank_candidates() => {
+                self.confirm(line, TraceState::Frames, out);
             }
-            (_, Shape::Frame) => {
-                let state = if bytes.ends_with(b" {") { State::Properties } else { State::Frames };
+            (_, TraceLineKind::Frame) => {
+                let state = if bytes.ends_with(b" {") { TraceState::Properties } else { TraceState::Frames };
                 self.start_trace(line, state, out);
             }
-            (_, Shape::Cause) => self.start_trace(line, State::Cause, out),
-            (_, Shape::Traceback | Shape::Goroutine) => {
-                let state = if shape == Shape::Traceback { State::PythonFrames } else { State::Go };
+            (_, TraceLineKind::Cause) => self.start_trace(line, TraceState::Cause, out),
+            (_, TraceLineKind::Traceback | TraceLineKind::Goroutine) => {
+                let state = if shape == TraceLineKind::Traceback { TraceState::PythonFrames } else { TraceState::Go };
                 let is_of_thread =
                     self.first.is_none() && self.candidates.len() == 1 && self.candidates[0].bytes().ends_with(b":");
                 let is_near = self.is_timed() || self.has_only_blank_candidates();
-                if is_of_thread || self.state == State::Plain && is_near && self.is_announced() {
+                if is_of_thread || self.state == TraceState::Plain && is_near && self.is_announced() {
                     self.confirm(line, state, out);
                 } else {
                     self.begin(line, state, out);
                 }
             }
-            (_, Shape::GoPanic) => self.begin(line, State::Go, out),
-            (_, Shape::Uncaught | Shape::Header | Shape::Chained | Shape::Indented | Shape::Blank | Shape::Other) => {
+            (_, TraceLineKind::GoPanic) => self.begin(line, TraceState::Go, out),
+            (_, TraceLineKind::Uncaught | TraceLineKind::Header | TraceLineKind::Chained | TraceLineKind::Indented | TraceLineKind::Blank | TraceLineKind::Other) => {
                 self.push_candidate(line, shape, out);
             }
         }
@@ -198,43 +198,43 @@ impl Joiner {
     }
 
     fn is_announced(&self) -> bool {
-        self.first.as_ref().is_some_and(|first| trace::announces_a_trace(first.bytes(), first.is_timed))
+        self.first.as_ref().is_some_and(|first| trace::introduces_trace(first.bytes(), first.is_timed))
     }
 
     /// Holds a line back if a frame could still make it part of a trace.
-    fn push_candidate(&mut self, line: Line, shape: Shape, out: &mut Out) {
-        if shape == Shape::Uncaught {
+    fn push_candidate(&mut self, line: TextLine, shape: TraceLineKind, out: &mut Out) {
+        if shape == TraceLineKind::Uncaught {
             self.flush(out);
         } else if self.candidates.is_empty() {
-            let is_of_log_line = self.state == State::Plain && self.is_timed() && self.is_announced();
-            self.is_in_message = is_of_log_line || matches!(self.state, State::Cause | State::PythonEnd);
+            let is_of_log_line = self.state == TraceState::Plain && self.is_timed() && self.is_announced();
+            self.is_in_message = is_of_log_line || matches!(self.state, TraceState::Cause | TraceState::PythonEnd);
         }
-        let is_start = matches!(shape, Shape::Header | Shape::Uncaught);
+        let is_start = matches!(shape, TraceLineKind::Header | TraceLineKind::Uncaught);
         let is_unmarked = || self.first.is_none() || level_of_line(line.bytes()) == Level::Unknown;
-        let may_join = shape != Shape::Other || self.is_in_message && is_unmarked();
+        let may_join = shape != TraceLineKind::Other || self.is_in_message && is_unmarked();
         let is_open = is_start || self.first_line().is_some();
         if may_join && is_open && self.candidates.len() < CANDIDATES_MAX {
             self.is_in_message |= is_start;
             self.candidates.push(line);
         } else {
-            self.begin(line, State::Plain, out);
+            self.begin(line, TraceState::Plain, out);
         }
     }
 
     /// Handles a stack frame, deciding which of the preceding lines belong to its trace.
-    fn start_trace(&mut self, line: Line, state: State, out: &mut Out) {
-        let shapes: Vec<Shape> = self.candidates.iter().map(|line| Shape::of(line.bytes())).collect();
-        let uncaught = shapes.first().filter(|shape| **shape == Shape::Uncaught).map(|_| 0);
-        let header = uncaught.or_else(|| shapes.iter().rposition(|shape| *shape == Shape::Header));
-        let is_only_header = shapes.iter().filter(|shape| **shape == Shape::Header).count() == 1;
+    fn start_trace(&mut self, line: TextLine, state: TraceState, out: &mut Out) {
+        let shapes: Vec<TraceLineKind> = self.candidates.iter().map(|line| TraceLineKind::of(line.bytes())).collect();
+        let uncaught = shapes.first().filter(|shape| **shape == TraceLineKind::Uncaught).map(|_| 0);
+        let header = uncaught.or_else(|| shapes.iter().rposition(|shape| *shape == TraceLineKind::Header));
+        let is_only_header = shapes.iter().filter(|shape| **shape == TraceLineKind::Header).count() == 1;
         let continues = match self.state {
-            State::Plain => (is_only_header || self.is_timed()) && self.is_announced(),
+            TraceState::Plain => (is_only_header || self.is_timed()) && self.is_announced(),
             // zap writes each function name on a separate line, before its file.
-            State::Frames => {
+            TraceState::Frames => {
                 self.candidates.len() == 1 && line.bytes().starts_with(b"\t") && !line.bytes().starts_with(b"\tat ")
             }
-            State::Cause => true,
-            State::Properties | State::Go | State::PythonFrames | State::PythonEnd | State::PythonChained => false,
+            TraceState::Cause => true,
+            TraceState::Properties | TraceState::Go | TraceState::PythonFrames | TraceState::PythonEnd | TraceState::PythonChained => false,
         };
         if let Some(header) = header.filter(|_| !continues) {
             let trace = self.candidates.split_off(header);
@@ -245,13 +245,13 @@ impl Joiner {
     }
 
     /// Adds the candidates and a line to the open record.
-    fn confirm(&mut self, line: Line, state: State, out: &mut Out) {
+    fn confirm(&mut self, line: TextLine, state: TraceState, out: &mut Out) {
         for line in std::mem::take(&mut self.candidates).into_iter().chain([line]) {
             self.append(line, state, out);
         }
     }
 
-    fn append(&mut self, mut line: Line, state: State, out: &mut Out) {
+    fn append(&mut self, mut line: TextLine, state: TraceState, out: &mut Out) {
         let Some(first) = &self.first else { return self.begin(line, state, out) };
         // The splitter skips blank lines, but a container's blank lines have a prefix and do arrive here.
         let skipped = if line.output.is_some() { 0 } else { line.entry.line.saturating_sub(self.last_line + 1) };
@@ -268,13 +268,13 @@ impl Joiner {
         (self.last_line, self.state) = (line.entry.line, state);
     }
 
-    fn begin(&mut self, line: Line, state: State, out: &mut Out) {
+    fn begin(&mut self, line: TextLine, state: TraceState, out: &mut Out) {
         self.flush(out);
         (self.last_line, self.state, self.first) = (line.entry.line, state, Some(line));
     }
 
     /// Returns the level of a record that starts with this line. A trace without a level marker is an error.
-    fn level_of(&self, first: &Line) -> Level {
+    fn level_of(&self, first: &TextLine) -> Level {
         let level = level_of_line(first.bytes());
         if level == Level::Unknown && matches!(self.mode, Multiline::Traces) { Level::Error } else { level }
     }
@@ -290,7 +290,7 @@ impl Joiner {
             }
             out.push_back(Ok(first.entry));
         }
-        self.state = State::Plain;
+        self.state = TraceState::Plain;
         if !self.candidates.is_empty() {
             out.extend(self.candidates.drain(..).map(|line| Ok(line.entry)));
         }

@@ -5,7 +5,7 @@
 
 /// The effect of one byte on the object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum ScanStep {
     /// The object continues.
     Inside,
     /// The byte ends the object.
@@ -15,7 +15,7 @@ pub(super) enum Step {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Nesting {
+pub(super) struct ObjectScanner {
     depth: usize,
     /// One bit for each of the innermost 64 levels, set for an object and clear for an array.
     objects: u64,
@@ -26,7 +26,7 @@ pub(super) struct Nesting {
     is_new_line: bool,
 }
 
-impl Nesting {
+impl ObjectScanner {
     /// Returns true while inside an object.
     pub(super) fn is_open(&self) -> bool {
         self.depth > 0
@@ -39,21 +39,21 @@ impl Nesting {
 
     /// Processes the next byte. The first must be `{`.
     #[inline]
-    pub(super) fn step(&mut self, byte: u8) -> Step {
+    pub(super) fn step(&mut self, byte: u8) -> ScanStep {
         if self.in_string {
             if byte == b'\n' {
-                return Step::Broken;
+                return ScanStep::Broken;
             }
             self.in_string = self.is_escaped || byte != b'"';
             self.is_escaped = !self.is_escaped && byte == b'\\';
-            return Step::Inside;
+            return ScanStep::Inside;
         }
         if byte.is_ascii_whitespace() {
             self.is_new_line |= byte == b'\n';
-            return Step::Inside;
+            return ScanStep::Inside;
         }
         if std::mem::take(&mut self.is_new_line) && !self.may_follow(byte) {
-            return Step::Broken;
+            return ScanStep::Broken;
         }
         self.last = byte;
         match byte {
@@ -62,7 +62,7 @@ impl Nesting {
             b'}' | b']' => (self.depth, self.objects) = (self.depth - 1, self.objects >> 1),
             _ => {}
         }
-        if self.is_open() { Step::Inside } else { Step::End }
+        if self.is_open() { ScanStep::Inside } else { ScanStep::End }
     }
 
     fn may_follow(&self, byte: u8) -> bool {

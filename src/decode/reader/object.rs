@@ -6,13 +6,13 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use millpond_base::label::label_name;
 use millpond_base::record::Text;
-use millpond_base::time::Moment;
+use millpond_base::time::TimeContext;
 use serde::de::Deserializer as _;
 
-use super::parts::Part;
+use super::parts::LinePart;
 use crate::encoding;
-use crate::json::{Any, Document, Skip, sanitized};
-use crate::normalize::{Layout, Pairs, RawRecord};
+use crate::json::{JsonText, Document, SkipValue, sanitized};
+use crate::normalize::{DocumentLayout, Pairs, RawRecord};
 
 /// Container runtimes split lines longer than this.
 const CONTAINER_PART_BYTES: usize = 16 << 10;
@@ -21,7 +21,7 @@ const CONTAINER_PART_BYTES: usize = 16 << 10;
 ///
 /// # Errors
 /// The column of the first syntax error.
-pub(super) fn read(bytes: &Bytes, moment: &Moment, is_explicit: bool) -> Result<(RawRecord, Option<Part>), usize> {
+pub(super) fn read(bytes: &Bytes, time_context: &TimeContext, is_explicit: bool) -> Result<(RawRecord, Option<LinePart>), usize> {
     let valid;
     let (mut document, source) = match Document::read_exactly(bytes) {
         Some(document) => (document, bytes),
@@ -31,10 +31,10 @@ pub(super) fn read(bytes: &Bytes, moment: &Moment, is_explicit: bool) -> Result<
         }
     };
     let labels = take_labels(&mut document);
-    let layout = Layout::of(&document, moment);
+    let layout = DocumentLayout::of(&document, time_context);
     let part = layout.text_at.and_then(|at| unwrap_text(&mut document, at));
     let record = if is_explicit {
-        RawRecord::of_explicit(document, layout, source, moment)
+        RawRecord::of_explicit(document, layout, source, time_context)
     } else {
         RawRecord::of_layout(document, layout, Some(source))
     };
@@ -43,7 +43,7 @@ pub(super) fn read(bytes: &Bytes, moment: &Moment, is_explicit: bool) -> Result<
 
 fn error_column(bytes: &[u8]) -> usize {
     let mut json = serde_json::Deserializer::from_slice(bytes);
-    let read = json.deserialize_map(Skip { depth: 0 }).and_then(|()| json.end());
+    let read = json.deserialize_map(SkipValue { depth: 0 }).and_then(|()| json.end());
     // serde's columns start at 1, but it reports 0 at the very start of a line.
     read.err().map_or(1, |error| error.column().max(1))
 }
@@ -64,19 +64,19 @@ fn take_labels(document: &mut Document) -> Pairs {
 }
 
 /// Removes the encoding that Docker and `journalctl` apply to a record's text.
-fn unwrap_text(document: &mut Document, at: usize) -> Option<Part> {
+fn unwrap_text(document: &mut Document, at: usize) -> Option<LinePart> {
     let is_docker =
         document.0.iter().all(|(name, _)| matches!(name.as_bytes(), b"log" | b"stream" | b"time" | b"attrs"));
     let output = is_docker.then(|| document.get("stream")).flatten();
     let output = output.filter(|output| matches!(output.as_bytes(), b"stdout" | b"stderr")).cloned();
-    let (name, Any { text, is_string }) = &mut document.0[at];
+    let (name, JsonText { text, is_string }) = &mut document.0[at];
     if !*is_string
         && name.as_bytes() == b"MESSAGE"
         && let Ok(bytes) = serde_json::from_slice::<Vec<u8>>(text.as_bytes())
     {
         (*text, *is_string) = (encoding::text(&bytes.into()), true);
     }
-    let part = Part { output: output?, is_last: text.as_bytes().ends_with(b"\n") || text.len() < CONTAINER_PART_BYTES };
+    let part = LinePart { output: output?, is_last: text.as_bytes().ends_with(b"\n") || text.len() < CONTAINER_PART_BYTES };
     if let Some(line) = text.as_str().strip_suffix('\n') {
         *text = Text::within(text.buffer(), line.strip_suffix('\r').unwrap_or(line));
     }

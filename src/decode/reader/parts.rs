@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use millpond_base::limits::LINE_BYTES_MAX;
 use millpond_base::record::Text;
 
-use super::Entry;
+use super::ReadRecord;
 
 /// Describes a line or partial line written by a container runtime.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Part {
+pub(super) struct LinePart {
     /// The output stream: `stdout` or `stderr`.
     pub(super) output: Text,
     /// Whether this part ends the line.
@@ -18,15 +18,15 @@ pub(super) struct Part {
 
 /// The unfinished line of each output stream.
 #[derive(Debug, Default)]
-pub(super) struct Parts(BTreeMap<Text, (Entry, String)>);
+pub(super) struct PartialLines(BTreeMap<Text, (ReadRecord, String)>);
 
-impl Parts {
+impl PartialLines {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Adds a part, and returns the line if it is complete. The line has the timestamp and fields of its first part.
-    pub(super) fn join(&mut self, entry: Entry, part: &Part) -> Option<Entry> {
+    pub(super) fn join(&mut self, entry: ReadRecord, part: &LinePart) -> Option<ReadRecord> {
         let Some((_, text)) = self.0.get_mut(&part.output) else {
             if part.is_last {
                 return Some(entry);
@@ -43,12 +43,12 @@ impl Parts {
     }
 
     /// Removes and returns an unfinished line and its output stream.
-    pub(super) fn take_any(&mut self) -> Option<(Entry, Text)> {
+    pub(super) fn take_any(&mut self) -> Option<(ReadRecord, Text)> {
         self.0.pop_first().map(|(output, begun)| (whole(begun), output))
     }
 }
 
-fn whole((mut entry, text): (Entry, String)) -> Entry {
+fn whole((mut entry, text): (ReadRecord, String)) -> ReadRecord {
     entry.record.text = text.into();
     entry
 }

@@ -6,27 +6,27 @@ use bytes::Bytes;
 use millpond_base::limits::{LINE_BYTES_MAX, READ_BYTES_MAX};
 use millpond_base::record::Text;
 
-use super::Manner;
-use super::nesting::{Nesting, Step};
-use super::wrapper::{self, NoOpening};
-use crate::encoding::Decoder;
+use super::InputFormat;
+use super::nesting::{ObjectScanner, ScanStep};
+use super::wrapper::{self, NoWrapper};
+use crate::encoding::TextDecoder;
 use crate::normalize::Pairs;
 
 /// How records are delimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum Delimiting {
     /// One record per line.
     Lines,
     /// One record per JSON object, regardless of line breaks.
     Objects,
 }
 
-impl Form {
+impl Delimiting {
     /// Detects the delimiting from the start of the input. Returns `None` if more input is needed.
-    fn of(text: &[u8], manner: Manner, is_end: bool) -> Option<Self> {
+    fn of(text: &[u8], format: InputFormat, is_end: bool) -> Option<Self> {
         let text = text.trim_ascii_start();
         let Some(first) = text.first() else { return is_end.then_some(Self::Lines) };
-        if manner == Manner::Text {
+        if format == InputFormat::Text {
             return Some(Self::Lines);
         }
         match first {
@@ -50,18 +50,18 @@ impl Form {
 
 /// The bytes of one record.
 #[derive(Debug)]
-pub(super) struct Piece {
+pub(super) struct RecordSlice {
     /// The number of its first line, starting at 1.
     pub(super) line: usize,
     pub(super) bytes: Bytes,
     /// Whether it was truncated to `READ_BYTES_MAX`.
-    pub(super) is_cut: bool,
-    pub(super) form: Form,
+    pub(super) is_truncated: bool,
+    pub(super) form: Delimiting,
 }
 
 /// The splitter's position in an object that wraps a list of records.
 #[derive(Debug)]
-enum Wrapper {
+enum WrapperState {
     /// In the list, whose records share these fields.
     List(Pairs),
     /// After the list.
@@ -69,20 +69,20 @@ enum Wrapper {
 }
 
 #[derive(Debug)]
-pub(super) struct Splitter {
-    manner: Manner,
-    decoder: Decoder,
-    form: Option<Form>,
+pub(super) struct RecordSplitter {
+    format: InputFormat,
+    decoder: TextDecoder,
+    form: Option<Delimiting>,
     /// The latest input. `at` is the read position in it.
     fed: Bytes,
     at: usize,
     /// The start of the current record, from earlier input.
-    begun: Vec<u8>,
+    partial: Vec<u8>,
     is_too_long: bool,
-    /// The current line number. `begins` is the line on which `begun` starts.
+    /// The current line number. `start_line` is the line on which `partial` starts.
     line: usize,
-    begins: usize,
-    nesting: Nesting,
+    start_line: usize,
+    nesting: ObjectScanner,
     /// The unread lines of a truncated object, and the number of the first.
     broken: (Bytes, usize),
     has_recovered: bool,
@@ -91,22 +91,22 @@ pub(super) struct Splitter {
     is_end: bool,
     /// Whether wrappers are recognized.
     pub(super) unwraps: bool,
-    wrapper: Option<Wrapper>,
+    wrapper: Option<WrapperState>,
 }
 
-impl Splitter {
-    pub(super) fn new(manner: Manner) -> Self {
+impl RecordSplitter {
+    pub(super) fn new(format: InputFormat) -> Self {
         Self {
-            manner,
-            decoder: Decoder::default(),
+            format,
+            decoder: TextDecoder::default(),
             form: None,
             fed: Bytes::new(),
             at: 0,
-            begun: Vec::new(),
+            partial: Vec::new(),
             is_too_long: false,
             line: 1,
-            begins: 1,
-            nesting: Nesting::default(),
+            start_line: 1,
+            nesting: ObjectScanner::default(),
             broken: (Bytes::new(), 0),
             has_recovered: false,
             is_list: false,
@@ -135,10 +135,10 @@ impl Splitter {
         self.is_end = true;
     }
 
-    pub(super) fn has_begun(&self) -> bool {
+    pub(super) fn has_partial_input(&self) -> bool {
         let rest = &self.fed[self.at..];
         let rest = if self.form.is_none() { rest.trim_ascii_start() } else { rest };
-        !self.begun.is_empty() || !rest.is_empty() || !self.broken.0.is_empty()
+        !self.partial.is_empty() || !rest.is_empty() || !self.broken.0.is_empty()
     }
 
     pub(super) fn is_in_wrapper(&self) -> bool {
@@ -147,7 +147,7 @@ impl Splitter {
 
     /// Returns the fields that the last piece inherits from its wrapper.
     pub(super) fn shared_fields(&self) -> &[(Text, Text)] {
-        if let Some(Wrapper::List(shared)) = &self.wrapper { shared } else { &[] }
+        if let Some(WrapperState::List(shared)) = &self.wrapper { shared } else { &[] }
     }
 
     /// Returns the number of the next line to read.
@@ -159,57 +159,57 @@ impl Splitter {
         self.has_recovered
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        self.is_end && !self.has_begun()
+    pub(super) fn is_finished(&self) -> bool {
+        self.is_end && !self.has_partial_input()
     }
 
-    pub(super) fn next(&mut self) -> Option<Piece> {
+    pub(super) fn next(&mut self) -> Option<RecordSlice> {
         if let Some(piece) = self.next_of_broken() {
             return Some(piece);
         }
         loop {
             let piece = match self.form.or_else(|| self.decide_form())? {
-                Form::Lines => return self.next_line(),
-                Form::Objects => self.next_object()?,
+                Delimiting::Lines => return self.next_line(),
+                Delimiting::Objects => self.next_object()?,
             };
-            if !matches!(self.wrapper, Some(Wrapper::Rest)) {
+            if !matches!(self.wrapper, Some(WrapperState::Rest)) {
                 return Some(piece);
             }
             // Another wrapper may follow, as in concatenated files.
             (self.wrapper, self.form) = (None, None);
-            if piece.form == Form::Lines {
+            if piece.form == Delimiting::Lines {
                 return Some(piece);
             }
             let members = piece.bytes[1..].trim_ascii_start();
             let bytes = [b"{", members.strip_prefix(b",").unwrap_or(members)].concat().into();
-            if piece.is_cut || wrapper::has_data(&bytes) {
-                return Some(Piece { bytes, ..piece });
+            if piece.is_truncated || wrapper::has_data(&bytes) {
+                return Some(RecordSlice { bytes, ..piece });
             }
         }
     }
 
     /// Detects how records are delimited. Returns `None` if more input is needed.
-    fn decide_form(&mut self) -> Option<Form> {
+    fn decide_form(&mut self) -> Option<Delimiting> {
         let text = &self.fed[self.at..];
         let searched = &text[..text.len().min(READ_BYTES_MAX)];
-        match if self.unwraps { wrapper::opening(searched) } else { Err(NoOpening::Never) } {
+        match if self.unwraps { wrapper::wrapper_start(searched) } else { Err(NoWrapper::NotAWrapper) } {
             Ok(opening) => {
                 self.line += memchr::memchr_iter(b'\n', &text[..opening.length]).count();
                 self.at += opening.length;
                 (self.wrapper, self.is_list, self.form) =
-                    (Some(Wrapper::List(opening.shared)), true, Some(Form::Objects));
+                    (Some(WrapperState::List(opening.shared)), true, Some(Delimiting::Objects));
             }
-            Err(NoOpening::Yet) if !self.is_end && text.len() < READ_BYTES_MAX => {}
-            Err(NoOpening::Yet | NoOpening::Never) => {
+            Err(NoWrapper::Incomplete) if !self.is_end && text.len() < READ_BYTES_MAX => {}
+            Err(NoWrapper::Incomplete | NoWrapper::NotAWrapper) => {
                 self.is_list = text.trim_ascii_start().starts_with(b"[");
-                self.form = Form::of(text, self.manner, self.is_end);
+                self.form = Delimiting::of(text, self.format, self.is_end);
             }
         }
         self.form
     }
 
     /// Returns the next non-blank line.
-    fn next_line(&mut self) -> Option<Piece> {
+    fn next_line(&mut self) -> Option<RecordSlice> {
         loop {
             let rest = &self.fed[self.at..];
             let end = memchr::memchr(b'\n', rest);
@@ -218,21 +218,21 @@ impl Splitter {
             if end.is_some() {
                 self.at += 1;
                 self.line += 1;
-            } else if !self.is_end || bytes.is_empty() && self.begun.is_empty() && !self.is_too_long {
+            } else if !self.is_end || bytes.is_empty() && self.partial.is_empty() && !self.is_too_long {
                 self.keep(&bytes);
                 return None;
             }
-            let piece = self.whole(bytes, Form::Lines);
-            if piece.is_cut || !piece.bytes.trim_ascii().is_empty() {
+            let piece = self.complete(bytes, Delimiting::Lines);
+            if piece.is_truncated || !piece.bytes.trim_ascii().is_empty() {
                 return Some(piece);
             }
         }
     }
 
     /// Returns the next object of an array or sequence. Text between objects is returned as lines.
-    fn next_object(&mut self) -> Option<Piece> {
+    fn next_object(&mut self) -> Option<RecordSlice> {
         if !self.nesting.is_open() {
-            if !self.begun.is_empty() || self.is_too_long {
+            if !self.partial.is_empty() || self.is_too_long {
                 // Continue an unterminated line between two objects.
                 return self.next_line();
             }
@@ -242,7 +242,7 @@ impl Splitter {
                 Some(b'{') => {}
                 // The members after the list are read as a separate object.
                 Some(b']') if self.wrapper.is_some() => {
-                    (self.wrapper, self.at) = (Some(Wrapper::Rest), self.at + 1);
+                    (self.wrapper, self.at) = (Some(WrapperState::Rest), self.at + 1);
                     self.nesting.resume_object();
                     self.keep(b"{");
                 }
@@ -252,21 +252,21 @@ impl Splitter {
         let mut at = self.at;
         while let Some(&byte) = self.fed.get(at) {
             match self.nesting.step(byte) {
-                Step::Inside => at += 1,
-                Step::End => {
+                ScanStep::Inside => at += 1,
+                ScanStep::End => {
                     let bytes = self.take(at + 1 - self.at);
-                    return Some(self.whole(bytes, Form::Objects));
+                    return Some(self.complete(bytes, Delimiting::Objects));
                 }
-                Step::Broken => return self.break_off(at),
+                ScanStep::Broken => return self.abandon_object(at),
             }
             self.line += usize::from(byte == b'\n');
             // Give up on an oversized multi-line object, so that it does not swallow all following lines.
-            if byte == b'\n' && self.begun.len() + (at - self.at) > READ_BYTES_MAX - LINE_BYTES_MAX {
-                return self.break_off(at);
+            if byte == b'\n' && self.partial.len() + (at - self.at) > READ_BYTES_MAX - LINE_BYTES_MAX {
+                return self.abandon_object(at);
             }
         }
         if self.is_end {
-            return self.break_off(at);
+            return self.abandon_object(at);
         }
         let bytes = self.take(at - self.at);
         self.keep(&bytes);
@@ -274,25 +274,25 @@ impl Splitter {
     }
 
     /// Ends a truncated object before `at`. Its lines are reread individually, because some may be complete records.
-    fn break_off(&mut self, at: usize) -> Option<Piece> {
-        (self.nesting, self.has_recovered) = (Nesting::default(), true);
+    fn abandon_object(&mut self, at: usize) -> Option<RecordSlice> {
+        (self.nesting, self.has_recovered) = (ObjectScanner::default(), true);
         let bytes = self.take(at - self.at);
-        let piece = self.whole(bytes, Form::Lines);
-        if piece.is_cut {
+        let piece = self.complete(bytes, Delimiting::Lines);
+        if piece.is_truncated {
             return Some(piece);
         }
         self.broken = (piece.bytes, piece.line);
         self.next_of_broken()
     }
 
-    fn next_of_broken(&mut self) -> Option<Piece> {
+    fn next_of_broken(&mut self) -> Option<RecordSlice> {
         let (rest, number) = &mut self.broken;
         while !rest.is_empty() {
             let end = memchr::memchr(b'\n', rest);
             let (bytes, line) = (rest.slice(..end.unwrap_or(rest.len())), *number);
             (*rest, *number) = (end.map_or_else(Bytes::new, |end| rest.slice(end + 1..)), line + 1);
             if !bytes.trim_ascii().is_empty() {
-                return Some(Piece { line, bytes, is_cut: false, form: Form::Lines });
+                return Some(RecordSlice { line, bytes, is_truncated: false, form: Delimiting::Lines });
             }
         }
         None
@@ -307,7 +307,7 @@ impl Splitter {
             self.line += usize::from(*byte == b'\n');
             self.at += 1;
         }
-        self.begins = self.line;
+        self.start_line = self.line;
     }
 
     fn take(&mut self, length: usize) -> Bytes {
@@ -317,18 +317,18 @@ impl Splitter {
 
     /// Buffers the start of an incomplete record.
     fn keep(&mut self, bytes: &[u8]) {
-        let room = READ_BYTES_MAX - self.begun.len();
-        self.is_too_long |= bytes.len() > room;
-        self.begun.extend_from_slice(&bytes[..bytes.len().min(room)]);
+        let remaining = READ_BYTES_MAX - self.partial.len();
+        self.is_too_long |= bytes.len() > remaining;
+        self.partial.extend_from_slice(&bytes[..bytes.len().min(remaining)]);
     }
 
     /// Completes the buffered record with `bytes`.
-    fn whole(&mut self, mut bytes: Bytes, form: Form) -> Piece {
-        if !self.begun.is_empty() || bytes.len() > READ_BYTES_MAX {
+    fn complete(&mut self, mut bytes: Bytes, form: Delimiting) -> RecordSlice {
+        if !self.partial.is_empty() || bytes.len() > READ_BYTES_MAX {
             self.keep(&bytes);
-            bytes = mem::take(&mut self.begun).into();
+            bytes = mem::take(&mut self.partial).into();
         }
-        let line = mem::replace(&mut self.begins, self.line);
-        Piece { line, bytes, is_cut: mem::take(&mut self.is_too_long), form }
+        let line = mem::replace(&mut self.start_line, self.line);
+        RecordSlice { line, bytes, is_truncated: mem::take(&mut self.is_too_long), form }
     }
 }

@@ -9,50 +9,50 @@ use std::collections::VecDeque;
 
 use millpond_base::limits::LINE_BYTES_MAX;
 use millpond_base::record::Text;
-use millpond_base::time::Moment;
+use millpond_base::time::TimeContext;
 
-use super::Entry;
+use super::ReadRecord;
 use super::cells::{Cells, continue_row, split};
-use super::columns::Columns;
+use super::columns::TableColumns;
 
 /// The header must be within this many lines of the start.
 const HEADER_WITHIN_LINES: usize = 16;
 
 /// A line number and its text.
-type Line = (usize, Text);
+type NumberedLine = (usize, Text);
 
 #[derive(Debug)]
-pub(super) enum Output {
-    Row(Entry),
+pub(super) enum TableOutput {
+    Row(ReadRecord),
     /// A line that is not a table row.
     Other(usize, Text),
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Table {
+pub(super) struct TableReader {
     /// Whether the file is known to be a table, from its name or a flag.
     is_expected: bool,
     /// How many more lines may be the header.
     lines_left: usize,
-    columns: Option<Columns>,
+    columns: Option<TableColumns>,
     /// The header line, kept in case it turns out to be ordinary text.
-    header: Option<Line>,
+    header: Option<NumberedLine>,
     is_confirmed: bool,
     /// Whether a W3C log declared that it uses local time instead of UTC.
     is_local: bool,
     /// The lines of a row with an unclosed quote.
-    open: Vec<Line>,
+    open: Vec<NumberedLine>,
     /// The size of those lines and the number of cells completed in them.
     open_size: (usize, usize),
 }
 
-impl Table {
+impl TableReader {
     pub(super) fn new(is_expected: bool) -> Self {
         let (columns, header, is_confirmed, is_local, open, open_size) = Default::default();
         Self { is_expected, lines_left: HEADER_WITHIN_LINES, columns, header, is_confirmed, is_local, open, open_size }
     }
 
-    /// Returns true if this line must be passed to [`Table::push`].
+    /// Returns true if this line must be passed to [`TableReader::push`].
     pub(super) fn wants(&self, line: &[u8]) -> bool {
         self.lines_left > 0 || self.columns.is_some() || line.starts_with(b"#")
     }
@@ -79,31 +79,31 @@ impl Table {
         }
     }
 
-    pub(super) fn push(&mut self, line: Line, moment: &Moment, out: &mut Vec<Output>) {
+    pub(super) fn push(&mut self, line: NumberedLine, time_context: &TimeContext, out: &mut Vec<TableOutput>) {
         // A title does not start with a timestamp, so such a line indicates an ordinary log.
-        let is_log = self.columns.is_none() && !self.is_expected && moment.parse_start(line.1.as_bytes()).is_some();
+        let is_log = self.columns.is_none() && !self.is_expected && time_context.parse_start(line.1.as_bytes()).is_some();
         self.lines_left = if is_log { 0 } else { self.lines_left.saturating_sub(1) };
-        self.take_all(VecDeque::from([line]), moment, out);
+        self.take_all(VecDeque::from([line]), time_context, out);
     }
 
     /// Releases the held lines. Except at the end of the file, a likely header keeps waiting for its first row.
-    pub(super) fn flush(&mut self, is_end: bool, moment: &Moment, out: &mut Vec<Output>) {
+    pub(super) fn flush(&mut self, is_end: bool, time_context: &TimeContext, out: &mut Vec<TableOutput>) {
         while !self.open.is_empty() {
             let mut again = VecDeque::new();
-            self.end_row(None, moment, &mut again, out);
-            self.take_all(again, moment, out);
+            self.end_row(None, time_context, &mut again, out);
+            self.take_all(again, time_context, out);
         }
-        let is_likely = self.is_expected || self.columns.as_ref().is_some_and(Columns::has_known_names);
+        let is_likely = self.is_expected || self.columns.as_ref().is_some_and(TableColumns::has_known_names);
         if !self.is_confirmed && (is_end || !is_likely) {
             self.drop_header(out);
         }
     }
 
-    fn take_all(&mut self, mut lines: VecDeque<Line>, moment: &Moment, out: &mut Vec<Output>) {
+    fn take_all(&mut self, mut lines: VecDeque<NumberedLine>, time_context: &TimeContext, out: &mut Vec<TableOutput>) {
         while let Some(line) = lines.pop_front() {
             let Some(line) = self.take_directive(line, out) else { continue };
             let Some(columns) = &self.columns else {
-                out.push(Output::Other(line.0, line.1));
+                out.push(TableOutput::Other(line.0, line.1));
                 continue;
             };
             if self.open.is_empty() {
@@ -111,7 +111,7 @@ impl Table {
                 self.open_size = (line.1.len(), cells.values.len());
                 self.open.push(line);
                 if !cells.is_open {
-                    self.end_row(Some(cells), moment, &mut lines, out);
+                    self.end_row(Some(cells), time_context, &mut lines, out);
                 }
                 continue;
             }
@@ -124,26 +124,26 @@ impl Table {
                 Some((_, true)) => {}
                 Some((_, false)) => {
                     let cells = split(&join(&self.open), columns.separator, true);
-                    self.end_row(Some(cells), moment, &mut lines, out);
+                    self.end_row(Some(cells), time_context, &mut lines, out);
                 }
-                None => self.end_row(None, moment, &mut lines, out),
+                None => self.end_row(None, time_context, &mut lines, out),
             }
         }
     }
 
     /// Handles a line that defines columns or repeats their definition. Returns any other line.
-    fn take_directive(&mut self, (number, text): Line, out: &mut Vec<Output>) -> Option<Line> {
+    fn take_directive(&mut self, (number, text): NumberedLine, out: &mut Vec<TableOutput>) -> Option<NumberedLine> {
         let line = text.as_str();
         if !self.open.is_empty() {
             return Some((number, text));
         }
         self.is_local |= line.starts_with("#Time Format: Local");
-        if let Some(columns) = Columns::of_w3c(line, self.is_local) {
+        if let Some(columns) = TableColumns::of_w3c(line, self.is_local) {
             self.drop_header(out);
             (self.columns, self.is_confirmed, self.lines_left) = (Some(columns), true, 0);
         }
         if line.starts_with('#') && self.columns.as_ref().is_some_and(|columns| !columns.is_quoted) {
-            out.push(Output::Other(number, text));
+            out.push(TableOutput::Other(number, text));
             return None;
         }
         // Concatenated files repeat their header.
@@ -152,9 +152,9 @@ impl Table {
             return None;
         }
         // Rows of `name,value` above the real header look like a table too.
-        let may_replace = self.lines_left > 0 && !self.columns.as_ref().is_some_and(Columns::has_known_names);
+        let may_replace = self.lines_left > 0 && !self.columns.as_ref().is_some_and(TableColumns::has_known_names);
         let may_replace = may_replace || self.lines_left > 0 && number == 1;
-        let columns = may_replace.then(|| Columns::of_header(&text, self.is_expected)).flatten();
+        let columns = may_replace.then(|| TableColumns::of_header(&text, self.is_expected)).flatten();
         let may_be_unknown = self.columns.is_none() && (self.is_expected || number == 1);
         let Some(columns) = columns.filter(|columns| may_be_unknown || columns.has_known_names()) else {
             return Some((number, text));
@@ -167,13 +167,13 @@ impl Table {
     }
 
     /// Emits the presumed header as an ordinary line.
-    fn drop_header(&mut self, out: &mut Vec<Output>) {
-        out.extend(self.header.take().map(|(number, text)| Output::Other(number, text)));
+    fn drop_header(&mut self, out: &mut Vec<TableOutput>) {
+        out.extend(self.header.take().map(|(number, text)| TableOutput::Other(number, text)));
         (self.columns, self.is_confirmed) = (None, false);
     }
 
     /// Ends the open row. `cells` is `None` if a quote was never closed. Lines that must be reread are pushed to the front of `again`.
-    fn end_row(&mut self, cells: Option<Cells>, moment: &Moment, again: &mut VecDeque<Line>, out: &mut Vec<Output>) {
+    fn end_row(&mut self, cells: Option<Cells>, time_context: &TimeContext, again: &mut VecDeque<NumberedLine>, out: &mut Vec<TableOutput>) {
         let mut lines = std::mem::take(&mut self.open);
         let Some(columns) = &mut self.columns else { return };
         let cells = cells.filter(|cells| lines.len() == 1 || columns.is_complete(&cells.values)).unwrap_or_else(|| {
@@ -181,23 +181,23 @@ impl Table {
             lines.drain(1..).rev().for_each(|line| again.push_front(line));
             split(&lines[0].1, columns.separator, false)
         });
-        if !self.is_confirmed && !columns.is_confirmed_by(&cells.values, self.is_expected, moment) {
+        if !self.is_confirmed && !columns.is_confirmed_by(&cells.values, self.is_expected, time_context) {
             self.drop_header(out);
             return lines.into_iter().rev().for_each(|line| again.push_front(line));
         }
         if !std::mem::replace(&mut self.is_confirmed, true) && !self.is_expected && !columns.has_known_names() {
-            out.extend(self.header.take().map(|(number, text)| Output::Other(number, text)));
+            out.extend(self.header.take().map(|(number, text)| TableOutput::Other(number, text)));
         }
         let (line, text) = (lines[0].0, join(&lines));
-        out.push(match columns.record(&text, cells.values, moment) {
-            Some(record) => Output::Row(Entry { line, record }),
-            None => Output::Other(line, text),
+        out.push(match columns.record(&text, cells.values, time_context) {
+            Some(record) => TableOutput::Row(ReadRecord { line, record }),
+            None => TableOutput::Other(line, text),
         });
     }
 }
 
 /// Joins the lines of a row, restoring the blank lines that the splitter skipped.
-fn join(lines: &[Line]) -> Text {
+fn join(lines: &[NumberedLine]) -> Text {
     let [(first, text), rest @ ..] = lines else { return Text::default() };
     if rest.is_empty() {
         return text.clone();

@@ -5,15 +5,15 @@ use super::*;
 /// 2026-12-21T20:00:00Z.
 const AT: i64 = 1_797_883_200_000_000_000;
 
-fn moment() -> Moment {
-    Moment::utc(AT + 3_600_000_000_000)
+fn time_context() -> TimeContext {
+    TimeContext::utc(AT + 3_600_000_000_000)
 }
 
-fn read_in(manner: Manner, text: &[u8], piece: usize) -> Vec<Result<Entry, Refused>> {
-    read_with(Reader::of_file(manner, moment(), FileOptions::default()), text, piece)
+fn read_in(format: InputFormat, text: &[u8], piece: usize) -> Vec<Result<ReadRecord, ReadError>> {
+    read_with(LogReader::of_file(format, time_context(), FileOptions::default()), text, piece)
 }
 
-fn read_with(mut reader: Reader, text: &[u8], piece: usize) -> Vec<Result<Entry, Refused>> {
+fn read_with(mut reader: LogReader, text: &[u8], piece: usize) -> Vec<Result<ReadRecord, ReadError>> {
     let mut found = Vec::new();
     for piece in text.chunks(piece.max(1)) {
         reader.feed(Bytes::copy_from_slice(piece));
@@ -24,44 +24,44 @@ fn read_with(mut reader: Reader, text: &[u8], piece: usize) -> Vec<Result<Entry,
     found
 }
 
-fn entries(text: impl AsRef<[u8]>) -> Vec<Entry> {
-    let found = read_in(Manner::Any, text.as_ref(), usize::MAX);
+fn entries(text: impl AsRef<[u8]>) -> Vec<ReadRecord> {
+    let found = read_in(InputFormat::Auto, text.as_ref(), usize::MAX);
     found.into_iter().map(|read| read.unwrap()).collect()
 }
 
 /// Returns an entry's text, its time relative to `AT`, and its fields.
-fn shown(entry: &Entry) -> (String, Option<i64>, Vec<(String, String)>) {
+fn summarize(entry: &ReadRecord) -> (String, Option<i64>, Vec<(String, String)>) {
     let fields = entry.record.fields.iter().map(|(name, value)| (name.as_str().to_owned(), value.as_str().to_owned()));
     (entry.record.text.as_str().to_owned(), entry.record.time.nanos().map(|time| time - AT), fields.collect())
 }
 
 #[track_caller]
-fn one(text: impl AsRef<[u8]>, want: &str, time: Option<i64>, fields: &[(&str, &str)]) {
+fn assert_single_record(text: impl AsRef<[u8]>, want: &str, time: Option<i64>, fields: &[(&str, &str)]) {
     let found = entries(&text);
     let fields = fields.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    assert_eq!(found.iter().map(shown).collect::<Vec<_>>(), [(want.to_owned(), time, fields)]);
+    assert_eq!(found.iter().map(summarize).collect::<Vec<_>>(), [(want.to_owned(), time, fields)]);
 }
 
 #[test]
 fn json_object_yields_time_text_and_fields() {
-    one(
+    assert_single_record(
         r#"{"time":1797883200123,"level":50,"msg":"boom\n\tat f"}"#,
         "boom\n\tat f",
         Some(123_000_000),
         &[("level", "50")],
     );
-    one(r#"{"message":"open() failed","msg":""}"#, "open() failed", None, &[("msg", "")]);
-    one(r#"{"line":"main.c:17","message":"stopped"}"#, "stopped", None, &[("line", "main.c:17")]);
-    one(
+    assert_single_record(r#"{"message":"open() failed","msg":""}"#, "open() failed", None, &[("msg", "")]);
+    assert_single_record(r#"{"line":"main.c:17","message":"stopped"}"#, "stopped", None, &[("line", "main.c:17")]);
+    assert_single_record(
         r#"{"msg":"x","err":{"stack":"at f"},"ids":[4,5],"no":null}"#,
         "x",
         None,
         &[("err.stack", "at f"), ("ids", "[4,5]")],
     );
-    one(r#"{"log":{"level":"info"},"event":"started"}"#, "started", None, &[("log.level", "info")]);
-    one(r#"{"a":1}"#, r#"{"a":1}"#, None, &[]);
-    one(r#"{"t":{"$date":"2026-12-21T20:00:00.001Z"},"s":"I","msg":"x"}"#, "x", Some(1_000_000), &[("s", "I")]);
-    one(
+    assert_single_record(r#"{"log":{"level":"info"},"event":"started"}"#, "started", None, &[("log.level", "info")]);
+    assert_single_record(r#"{"a":1}"#, r#"{"a":1}"#, None, &[]);
+    assert_single_record(r#"{"t":{"$date":"2026-12-21T20:00:00.001Z"},"s":"I","msg":"x"}"#, "x", Some(1_000_000), &[("s", "I")]);
+    assert_single_record(
         r#"{"__REALTIME_TIMESTAMP":"1797883200123456","PRIORITY":"3","MESSAGE":[99,97,102,233]}"#,
         "café",
         Some(123_456_000),
@@ -72,10 +72,10 @@ fn json_object_yields_time_text_and_fields() {
 #[test]
 fn unparseable_timestamp_is_invalid_and_kept_as_a_field() {
     let found = entries(r#"{"time":"yesterday","msg":"x"}"#);
-    assert!(found[0].record.time == Time::Invalid);
-    assert_eq!(shown(&found[0]).2, [("time".to_owned(), "yesterday".to_owned())]);
+    assert!(found[0].record.time == ParsedTime::Invalid);
+    assert_eq!(summarize(&found[0]).2, [("time".to_owned(), "yesterday".to_owned())]);
     let found = entries(r#"{"time":"yesterday","ts":1797883200,"msg":"x"}"#);
-    assert!(found[0].record.time == Time::At(AT));
+    assert!(found[0].record.time == ParsedTime::At(AT));
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn numbers_and_nested_values_keep_their_source_text() {
         ("n", "-1.5e3"),
         ("in.a", r#"[1.0,"é \"q\""]"#),
     ];
-    one(line, "x", None, &fields);
+    assert_single_record(line, "x", None, &fields);
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn labels_object_yields_labels_with_valid_names() {
     let found = entries(r#"{"msg":"x","labels":{"app.kubernetes.io/name":"shop","n":3}}"#);
     let labels: Vec<_> = found[0].record.labels.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
     assert_eq!(labels, [("app_kubernetes_io_name", "shop"), ("n", "3")]);
-    one(r#"{"msg":"x","labels":"a,b"}"#, "x", None, &[("labels", "a,b")]);
+    assert_single_record(r#"{"msg":"x","labels":"a,b"}"#, "x", None, &[("labels", "a,b")]);
 }
 
 #[test]
@@ -127,11 +127,11 @@ fn timestamps_of_common_line_formats_are_detected() {
         ("just a line", None),
         ("127.0.0.1 is up", None),
     ] {
-        one(line, line, time, &[]);
+        assert_single_record(line, line, time, &[]);
     }
-    one("<34>Dec 21 20:00:00 host su: x", "<34>Dec 21 20:00:00 host su: x", Some(0), &[("severity", "critical")]);
+    assert_single_record("<34>Dec 21 20:00:00 host su: x", "<34>Dec 21 20:00:00 host su: x", Some(0), &[("severity", "critical")]);
     let line = "<165>1 2026-12-21T20:00:00.003Z host app - - - x";
-    one(line, line, Some(3_000_000), &[("severity", "notice")]);
+    assert_single_record(line, line, Some(3_000_000), &[("severity", "notice")]);
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn split_container_lines_are_joined() {
     let found = entries([docker(&long), docker("y\\n"), docker("short\\n"), docker("no end")].concat());
     let lengths: Vec<_> = found.iter().map(|entry| entry.record.text.len()).collect();
     assert_eq!(lengths, [long.len() + 1, 5, 6]);
-    assert_eq!(shown(&found[1]), ("short".into(), Some(100_000_000), vec![("stream".into(), "stdout".into())]));
+    assert_eq!(summarize(&found[1]), ("short".into(), Some(100_000_000), vec![("stream".into(), "stdout".into())]));
 }
 
 #[test]
@@ -178,12 +178,12 @@ fn objects_may_be_in_a_list_or_spread_over_lines() {
 
 #[test]
 fn invalid_json_is_rejected_with_line_and_column() {
-    let found = read_in(Manner::First, b"{\"msg\":\"x\"}\n{\"msg\":x}\nbad", usize::MAX);
+    let found = read_in(InputFormat::FromFirstRecord, b"{\"msg\":\"x\"}\n{\"msg\":x}\nbad", usize::MAX);
     let refused: Vec<_> =
         found.iter().filter_map(|read| read.as_ref().err()).map(|why| (why.line, why.column)).collect();
     assert_eq!(refused, [(2, Some(8)), (3, Some(1))]);
     assert_eq!(
-        read_in(Manner::First, b"text\n{\"msg\":\"x\"}", usize::MAX).iter().filter(|read| read.is_ok()).count(),
+        read_in(InputFormat::FromFirstRecord, b"text\n{\"msg\":\"x\"}", usize::MAX).iter().filter(|read| read.is_ok()).count(),
         2
     );
     assert_eq!(entries("{\"msg\":\"x\"}\nthread panicked\n{broken").len(), 3);
@@ -191,15 +191,15 @@ fn invalid_json_is_rejected_with_line_and_column() {
 
 #[test]
 fn invalid_unicode_does_not_affect_other_characters() {
-    one(r#"{"msg":"cut \ud83d","n":"\ud83d\ude00 \\ud83d"}"#, "cut \u{fffd}", None, &[("n", "\u{1f600} \\ud83d")]);
-    one(b"{\"msg\":\"caf\xe9\"}", "café", None, &[]);
+    assert_single_record(r#"{"msg":"cut \ud83d","n":"\ud83d\ude00 \\ud83d"}"#, "cut \u{fffd}", None, &[("n", "\u{1f600} \\ud83d")]);
+    assert_single_record(b"{\"msg\":\"caf\xe9\"}", "café", None, &[]);
 }
 
 #[test]
 fn oversized_line_is_truncated_without_affecting_others() {
     for long in [LINE_BYTES_MAX + 1, 3 << 20] {
         let text = format!("one\n{}\ntwo", "x".repeat(long));
-        let lengths: Vec<_> = read_in(Manner::Any, text.as_bytes(), 1 << 16)
+        let lengths: Vec<_> = read_in(InputFormat::Auto, text.as_bytes(), 1 << 16)
             .into_iter()
             .map(|read| read.unwrap().record.text.len())
             .collect();
@@ -225,13 +225,13 @@ fn truncated_object_does_not_swallow_later_lines() {
 }
 
 fn texts_with(options: FileOptions, text: &str) -> Vec<String> {
-    let found = read_with(Reader::of_file(Manner::Any, moment(), options), text.as_bytes(), 7);
+    let found = read_with(LogReader::of_file(InputFormat::Auto, time_context(), options), text.as_bytes(), 7);
     found.into_iter().map(|read| read.unwrap().record.text.as_str().to_owned()).collect()
 }
 
 /// Asserts that these records, joined by line breaks, are read back unchanged.
 #[track_caller]
-fn stay_apart(records: &[&str]) {
+fn assert_records_round_trip(records: &[&str]) {
     assert_eq!(texts_with(FileOptions::default(), &records.join("\n")), records);
 }
 
@@ -240,28 +240,28 @@ fn stack_trace_joins_the_preceding_error_line_but_not_an_info_line() {
     let java = "java.io.IOException: no disk\nsecond line\n\tat a.B.c(B.java:1)\nCaused by: a.Bad: x\nmore\n\tat d.E.f(E.java:2)\n\t... 3 more";
     let python = "Traceback (most recent call last):\n  File \"a.py\", line 7\n    f()\nKeyError: 'x'";
     for trace in [java, python] {
-        stay_apart(&[
+        assert_records_round_trip(&[
             &format!("2026-12-21 20:00:00 ERROR failed: SELECT 1\nFROM t\n{trace}"),
             "2026-12-21 20:00:01 next",
             "  indented",
         ]);
-        stay_apart(&["2026-12-21 20:00:00 INFO started", trace, trace]);
+        assert_records_round_trip(&["2026-12-21 20:00:00 INFO started", trace, trace]);
     }
     let chained = format!(
         "{python}\nits second line\n\nDuring handling of the above exception, another exception occurred:\n\n{python}"
     );
-    stay_apart(&[&format!("Exception in thread Thread-1:\n{chained}"), "next"]);
-    stay_apart(&[
+    assert_records_round_trip(&[&format!("Exception in thread Thread-1:\n{chained}"), "next"]);
+    assert_records_round_trip(&[
         &format!("2026-12-21 20:00:00 ERROR x\n{python}\n  field required\na note"),
         "2026-12-21 20:00:01 next",
     ]);
-    stay_apart(&["2026-12-21 20:00:00 ERROR x", "INFO started", python]);
+    assert_records_round_trip(&["2026-12-21 20:00:00 ERROR x", "INFO started", python]);
     assert_eq!(
         entries("/a.js:1\nnull.x\n\nTypeError: x\n    at /a.js:1:6")[0].record.level,
         Some(crate::normalize::Level::Error)
     );
-    stay_apart(&["Error: one\n    at f (/a.js:1:2)", "TypeError: two\n    at /a.js:3:4 {\n  code: 'X'\n}", "done"]);
-    stay_apart(&[
+    assert_records_round_trip(&["Error: one\n    at f (/a.js:1:2)", "TypeError: two\n    at /a.js:3:4 {\n  code: 'X'\n}", "done"]);
+    assert_records_round_trip(&[
         "ERROR x",
         "panic: boom\n\ngoroutine 1 [running]:\nmain.main()\n\t/main.go:7 +0x1d\nexit status 2",
         "again",
@@ -270,7 +270,7 @@ fn stack_trace_joins_the_preceding_error_line_but_not_an_info_line() {
 
 #[test]
 fn lines_that_only_resemble_a_trace_stay_separate() {
-    stay_apart(&["ERROR the settings are:", "  a = 1", "  at least one (or two)", "  at 10:30", "a.b.Class: x", "b"]);
+    assert_records_round_trip(&["ERROR the settings are:", "  a = 1", "  at least one (or two)", "  at 10:30", "a.b.Class: x", "b"]);
 }
 
 #[test]
@@ -290,7 +290,7 @@ fn a_pattern_or_off_overrides_the_joining_of_traces() {
     let with = |mode: &str| texts_with(FileOptions { multiline: mode.parse().unwrap(), is_table: false }, text);
     assert_eq!(with("^A "), ["A one\n{\"msg\":\"x\"}\n\tat a.B.c(B.java:1)", "A two"]);
     assert_eq!(with("off").len(), 4);
-    assert_eq!(read_in(Manner::Text, b"a.Bad: x\n\tat a.B.c(B.java:1)", 9).len(), 2);
+    assert_eq!(read_in(InputFormat::Text, b"a.Bad: x\n\tat a.B.c(B.java:1)", 9).len(), 2);
 }
 
 #[test]
@@ -303,14 +303,14 @@ fn a_trace_that_is_too_long_for_one_record_continues_in_the_next() {
 
 #[test]
 fn a_pause_releases_the_held_lines_and_a_later_line_inherits_no_time() {
-    let mut reader = Reader::of_file(Manner::Any, moment(), FileOptions::default());
+    let mut reader = LogReader::of_file(InputFormat::Auto, time_context(), FileOptions::default());
     reader.feed("2026-12-21 20:00:00 ERROR x\n\tat a.B.c(B.java:1)\n".into());
     assert_eq!((reader.next_entry(), reader.lines_held()), (None, 2));
     reader.pause();
-    assert_eq!((reader.next_entry().unwrap().unwrap().record.time, reader.lines_held()), (Time::At(AT), 0));
+    assert_eq!((reader.next_entry().unwrap().unwrap().record.time, reader.lines_held()), (ParsedTime::At(AT), 0));
     reader.feed("panic: x\n".into());
     reader.end();
-    assert_eq!(reader.next_entry().unwrap().unwrap().record.time, Time::Absent);
+    assert_eq!(reader.next_entry().unwrap().unwrap().record.time, ParsedTime::Absent);
 }
 
 #[test]
@@ -320,21 +320,21 @@ fn table_row_is_kept_as_the_line_and_columns_become_fields() {
     let texts: Vec<&str> = found.iter().map(|entry| entry.record.text.as_str()).collect();
     assert_eq!(texts, ["Report;;", "Exported by;alice", "At;2026", row]);
     let fields = vec![("time".into(), "2026-12-21T20:00:00Z".into()), ("note".into(), "two\n\nlines; \"q\"".into())];
-    assert_eq!(shown(&found[3]), (row.into(), Some(0), fields));
+    assert_eq!(summarize(&found[3]), (row.into(), Some(0), fields));
 }
 
 #[test]
 fn text_with_separators_is_not_a_table_and_a_stray_quote_loses_no_row() {
-    stay_apart(&["starting, please wait, thanks", "loaded, 12, files"]);
-    stay_apart(&["INFO\tmain\tstarted", "INFO\tdb\t42"]);
-    stay_apart(&[
+    assert_records_round_trip(&["starting, please wait, thanks", "loaded, 12, files"]);
+    assert_records_round_trip(&["INFO\tmain\tstarted", "INFO\tdb\t42"]);
+    assert_records_round_trip(&[
         "2026-12-20 10:00:00 INFO users",
         "time,bob,carol",
         "2026-12-20 10:00:05 ERROR failed, retry 1, later",
     ]);
-    stay_apart(&["alice,bob,carol", "dave,erin,frank", "1,2,3"]);
-    stay_apart(&["alice,bob,carol", "1,2,3"]);
-    stay_apart(&["alice,login,ok", "bob,login,42"]);
+    assert_records_round_trip(&["alice,bob,carol", "dave,erin,frank", "1,2,3"]);
+    assert_records_round_trip(&["alice,bob,carol", "1,2,3"]);
+    assert_records_round_trip(&["alice,login,ok", "bob,login,42"]);
     let rows = ["1,\"open,x", "2,b,y", "3,\"c\",z"];
     assert_eq!(
         texts_with(FileOptions { is_table: true, ..FileOptions::default() }, &format!("n,a,b\n{}", rows.join("\n"))),
@@ -355,7 +355,7 @@ fn stray_quotes_and_multi_line_cells_preserve_row_boundaries() {
 #[test]
 fn a_truncated_table_keeps_its_columns_unless_it_has_a_new_header() {
     for (header, name) in [("", "user"), ("time,user\n", "user"), ("time,name\n", "name")] {
-        let new = || Reader::of_file(Manner::Any, moment(), FileOptions::default());
+        let new = || LogReader::of_file(InputFormat::Auto, time_context(), FileOptions::default());
         let (mut earlier, mut reader) = (new(), new());
         earlier.feed("time,user\n2026-12-21T20:00:00Z,a\n".into());
         reader.resume_after(earlier, true);
@@ -366,7 +366,7 @@ fn a_truncated_table_keeps_its_columns_unless_it_has_a_new_header() {
 
 #[test]
 fn a_reader_that_resumes_within_a_table_knows_its_columns() {
-    let new = || Reader::of_file(Manner::Any, moment(), FileOptions::default());
+    let new = || LogReader::of_file(InputFormat::Auto, time_context(), FileOptions::default());
     let (mut earlier, mut reader) = (new(), new());
     earlier.feed("time,user\n2026-12-21T20:00:00Z,a\n2026-12".into());
     reader.resume_after(earlier, false);
@@ -383,16 +383,16 @@ fn wrapped_events_become_records_and_other_members_are_kept() {
     let grouped = ("x".to_owned(), Some(0), vec![("logGroup".to_owned(), "g".to_owned())]);
     let want = [grouped.clone(), grouped, ("x".into(), Some(0), vec![]), (r#"{"n":1}"#.into(), None, vec![])];
     for piece in [1, usize::MAX] {
-        assert_eq!(read_in(Manner::Any, text.as_bytes(), piece).iter().flatten().map(shown).collect::<Vec<_>>(), want);
+        assert_eq!(read_in(InputFormat::Auto, text.as_bytes(), piece).iter().flatten().map(summarize).collect::<Vec<_>>(), want);
     }
-    one(format!(r#"{{"msg":"own","events":[{event}]}}"#), "own", None, &[("events", &format!("[{event}]"))]);
-    stay_apart(&[r#"{"events":[{"id":1}]}"#]);
+    assert_single_record(format!(r#"{{"msg":"own","events":[{event}]}}"#), "own", None, &[("events", &format!("[{event}]"))]);
+    assert_records_round_trip(&[r#"{"events":[{"id":1}]}"#]);
 }
 
 #[test]
 fn json_with_non_finite_numbers_is_parsed() {
-    one(r#"{"msg":"x","loss":NaN,"in":{"max":-Infinity}}"#, "x", None, &[("loss", "NaN"), ("in.max", "-Infinity")]);
-    one(r#"{"loss":NaN}"#, r#"{"loss":"NaN"}"#, None, &[]);
+    assert_single_record(r#"{"msg":"x","loss":NaN,"in":{"max":-Infinity}}"#, "x", None, &[("loss", "NaN"), ("in.max", "-Infinity")]);
+    assert_single_record(r#"{"loss":NaN}"#, r#"{"loss":"NaN"}"#, None, &[]);
 }
 
 proptest! {
@@ -400,13 +400,13 @@ proptest! {
 
     #[test]
     fn result_does_not_depend_on_how_the_input_is_chunked(text in r#"(?s)([\[\]{}",:\\ \n\r\fPFa-c0-9]|"msg"|\{"msg":"x"\}|2026-12-21T20:00:00Z stdout ){0,24}"#, piece in 1_usize..20) {
-        for manner in [Manner::Any, Manner::First, Manner::Text, Manner::Json] {
-            prop_assert_eq!(read_in(manner, text.as_bytes(), piece), read_in(manner, text.as_bytes(), usize::MAX));
+        for format in [InputFormat::Auto, InputFormat::FromFirstRecord, InputFormat::Text, InputFormat::Json] {
+            prop_assert_eq!(read_in(format, text.as_bytes(), piece), read_in(format, text.as_bytes(), usize::MAX));
         }
     }
 
     #[test]
     fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..96), piece in 1_usize..99) {
-        let _ = read_in(Manner::Any, &bytes, piece);
+        let _ = read_in(InputFormat::Auto, &bytes, piece);
     }
 }

@@ -4,7 +4,7 @@ use crate::normalize::{Level, level_of_line};
 
 /// The role that a line may have in a stack trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Shape {
+pub(super) enum TraceLineKind {
     /// A line that occurs only within a trace: `at shop.Cart.add(Cart.java:7)`, `... 3 more`.
     Frame,
     /// `Caused by: ..`, whose message may continue on the next lines.
@@ -68,7 +68,7 @@ fn is_exception(text: &[u8]) -> bool {
 }
 
 /// Returns true if a line continues the output of a Go panic.
-pub(super) fn is_of_go(line: &[u8]) -> bool {
+pub(super) fn continues_go_panic(line: &[u8]) -> bool {
     let function = line.split(|byte| *byte == b' ').next().unwrap_or(line);
     line.ends_with(b")") && function.contains(&b'(')
         || starts_with_any(line, &["created by ", "[signal ", "exit status ", "runtime stack:", "...", "\t"])
@@ -79,7 +79,7 @@ pub(super) fn is_node_version(line: &[u8]) -> bool {
     line.starts_with(b"Node.js v")
 }
 
-impl Shape {
+impl TraceLineKind {
     pub(super) fn of(line: &[u8]) -> Self {
         let text = line.trim_ascii();
         let is_indented = line.first().is_some_and(u8::is_ascii_whitespace);
@@ -122,7 +122,7 @@ impl Shape {
 
 /// Returns true if a trace that follows this line belongs to it. After a routine log line, a trace is more likely an unrelated uncaught
 /// error.
-pub(super) fn announces_a_trace(line: &[u8], is_timed: bool) -> bool {
+pub(super) fn introduces_trace(line: &[u8], is_timed: bool) -> bool {
     match level_of_line(line) {
         Level::Unknown => {
             let lower = line.to_ascii_lowercase();

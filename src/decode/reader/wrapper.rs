@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use crate::json::Document;
-use crate::normalize::{Pairs, Role, flatten_into, role};
+use crate::normalize::{Pairs, MemberRole, flatten_into, role};
 
 /// The member names that hold the list of records.
 const LISTS: [&str; 5] = ["Records", "records", "Events", "events", "logEvents"];
@@ -20,7 +20,7 @@ const PAGING: [&str; 5] = ["nextToken", "NextToken", "nextForwardToken", "nextBa
 
 /// The start of a wrapper.
 #[derive(Debug)]
-pub(super) struct Opening {
+pub(super) struct WrapperStart {
     /// The length in bytes, including the `[`.
     pub(super) length: usize,
     pub(super) shared: Pairs,
@@ -28,52 +28,52 @@ pub(super) struct Opening {
 
 /// The reason that no wrapper was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum NoOpening {
+pub(super) enum NoWrapper {
     /// More input is needed to decide.
-    Yet,
-    Never,
+    Incomplete,
+    NotAWrapper,
 }
 
-struct Cursor<'t>(&'t [u8]);
+struct WrapperParser<'t>(&'t [u8]);
 
-impl Cursor<'_> {
-    fn peek(&mut self) -> Result<u8, NoOpening> {
+impl WrapperParser<'_> {
+    fn peek(&mut self) -> Result<u8, NoWrapper> {
         self.0 = self.0.trim_ascii_start();
-        self.0.first().copied().ok_or(NoOpening::Yet)
+        self.0.first().copied().ok_or(NoWrapper::Incomplete)
     }
 
-    fn expect(&mut self, sign: u8) -> Result<(), NoOpening> {
+    fn expect(&mut self, sign: u8) -> Result<(), NoWrapper> {
         if self.peek()? != sign {
-            return Err(NoOpening::Never);
+            return Err(NoWrapper::NotAWrapper);
         }
         self.0 = &self.0[1..];
         Ok(())
     }
 
-    fn value<T: for<'de> Deserialize<'de>>(&mut self) -> Result<T, NoOpening> {
+    fn value<T: for<'de> Deserialize<'de>>(&mut self) -> Result<T, NoWrapper> {
         let mut values = serde_json::Deserializer::from_slice(self.0).into_iter();
-        let value = values.next().ok_or(NoOpening::Yet)?.map_err(|error| {
+        let value = values.next().ok_or(NoWrapper::Incomplete)?.map_err(|error| {
             // A number truncated after its sign or decimal point is reported as invalid, not as incomplete.
             let line = self.0.split(|byte| *byte == b'\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
             let is_at_end = error.column() >= line.len() && self.0.as_ptr_range().end == line.as_ptr_range().end;
-            if error.is_eof() || is_at_end { NoOpening::Yet } else { NoOpening::Never }
+            if error.is_eof() || is_at_end { NoWrapper::Incomplete } else { NoWrapper::NotAWrapper }
         })?;
         self.0 = &self.0[values.byte_offset()..];
         Ok(value)
     }
 
     /// Checks that a list of records starts here: either its first item has a timestamp, or it is empty and no other data follows.
-    fn expect_records(mut self) -> Result<(), NoOpening> {
+    fn expect_records(mut self) -> Result<(), NoWrapper> {
         if self.peek()? == b']' {
             self.expect(b']')?;
             let is_alone = self.peek()? == b'}' || {
                 self.expect(b',')?;
                 PAGING.contains(&self.value::<String>()?.as_str())
             };
-            return is_alone.then_some(()).ok_or(NoOpening::Never);
+            return is_alone.then_some(()).ok_or(NoWrapper::NotAWrapper);
         }
         self.expect(b'{')?;
-        while !matches!(role(self.value::<String>()?.as_bytes()), Role::Time(_)) {
+        while !matches!(role(self.value::<String>()?.as_bytes()), MemberRole::Time(_)) {
             self.expect(b':')?;
             self.value::<IgnoredAny>()?;
             self.expect(b',')?;
@@ -83,22 +83,22 @@ impl Cursor<'_> {
 }
 
 /// Parses the start of a wrapper. An object with its own message or timestamp is a record instead.
-pub(super) fn opening(text: &[u8]) -> Result<Opening, NoOpening> {
-    let (mut cursor, mut members_end) = (Cursor(text), None);
+pub(super) fn wrapper_start(text: &[u8]) -> Result<WrapperStart, NoWrapper> {
+    let (mut cursor, mut members_end) = (WrapperParser(text), None);
     cursor.expect(b'{')?;
     loop {
         let name: String = cursor.value()?;
-        if role(name.as_bytes()) != Role::Other {
-            return Err(NoOpening::Never);
+        if role(name.as_bytes()) != MemberRole::Other {
+            return Err(NoWrapper::NotAWrapper);
         }
         cursor.expect(b':')?;
         if LISTS.contains(&name.as_str()) && cursor.peek()? == b'[' {
             cursor.expect(b'[')?;
-            Cursor(cursor.0).expect_records()?;
+            WrapperParser(cursor.0).expect_records()?;
             let mut shared = Pairs::new();
             let members = members_end.and_then(|end| Document::read(&[&text[..end], b"}"].concat().into()));
             flatten_into(without_paging(members.unwrap_or_default()), &mut shared);
-            return Ok(Opening { length: text.len() - cursor.0.len(), shared });
+            return Ok(WrapperStart { length: text.len() - cursor.0.len(), shared });
         }
         cursor.value::<IgnoredAny>()?;
         members_end = Some(text.len() - cursor.0.len());

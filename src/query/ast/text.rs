@@ -6,14 +6,14 @@ use std::fmt;
 use millpond_base::matcher::Quoted;
 
 use super::{
-    BinaryOp, Cardinality, Convert, Expr, Extraction, Grouping, LabelChoice, LabelFilter, LabelFormat, LabelSource,
-    LineFilter, LogExpr, Matcher, Matching, MetricExpr, Needle, RangeExpr, Stage, Unwrap,
+    BinaryOp, Cardinality, UnwrapConversion, Expr, Extraction, Grouping, LabelSelection, LabelFilter, LabelFormat, LabelSource,
+    LineFilter, LogExpr, Matcher, VectorMatching, MetricExpr, FilterOperand, RangeExpr, Stage, Unwrap,
 };
 
 /// Formats a LogQL number literal.
-struct Real(f64);
+struct NumberLiteral(f64);
 
-impl fmt::Display for Real {
+impl fmt::Display for NumberLiteral {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let plain = self.0 == 0.0 || (1e-6..1e21).contains(&self.0.abs());
         if plain { write!(f, "{}", self.0) } else { write!(f, "{:e}", self.0) }
@@ -21,9 +21,9 @@ impl fmt::Display for Real {
 }
 
 /// Formats nanoseconds as a LogQL duration, such as `1h30m`.
-pub(crate) struct Span(pub(crate) i64);
+pub(crate) struct DurationLiteral(pub(crate) i64);
 
-impl fmt::Display for Span {
+impl fmt::Display for DurationLiteral {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const UNITS: [(&str, u64); 7] = [
             ("d", 86_400_000_000_000),
@@ -52,9 +52,9 @@ impl fmt::Display for Span {
 }
 
 /// Formats bytes as a LogQL size, such as `20KB`, in the largest unit that divides the value.
-pub(crate) struct Size(pub(crate) u64);
+pub(crate) struct SizeLiteral(pub(crate) u64);
 
-impl fmt::Display for Size {
+impl fmt::Display for SizeLiteral {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const UNITS: [(&str, u64); 6] = [
             ("GiB", 1 << 30),
@@ -71,9 +71,9 @@ impl fmt::Display for Size {
 }
 
 /// Formats a comma-separated list.
-struct Listed<'a, T>(&'a [T]);
+struct CommaSeparated<'a, T>(&'a [T]);
 
-impl<T: fmt::Display> fmt::Display for Listed<'_, T> {
+impl<T: fmt::Display> fmt::Display for CommaSeparated<'_, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, item) in self.0.iter().enumerate() {
             write!(f, "{}{item}", if at > 0 { ", " } else { "" })?;
@@ -82,7 +82,7 @@ impl<T: fmt::Display> fmt::Display for Listed<'_, T> {
     }
 }
 
-impl fmt::Display for Needle {
+impl fmt::Display for FilterOperand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Text(text) => Quoted(text).fmt(f),
@@ -145,9 +145,9 @@ impl LabelFilter {
 }
 
 /// Formats a label filter after `|`, in parentheses if its first label is a stage keyword.
-struct Piped<'a>(&'a LabelFilter);
+struct LabelFilterStage<'a>(&'a LabelFilter);
 
-impl fmt::Display for Piped<'_> {
+impl fmt::Display for LabelFilterStage<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let stage = |name: &str| STAGES.iter().any(|stage| stage.eq_ignore_ascii_case(name));
         if self.0.first_name().is_some_and(stage) { write!(f, "| ({})", self.0) } else { write!(f, "| {}", self.0) }
@@ -158,25 +158,25 @@ impl fmt::Display for LabelFilter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Text(matcher) => matcher.fmt(f),
-            Self::Number { name, op, value } => write!(f, "{name} {} {}", op.as_str(), Real(*value)),
-            Self::Duration { name, op, value } => write!(f, "{name} {} {}", op.as_str(), Span(*value)),
-            Self::Bytes { name, op, value } => write!(f, "{name} {} {}", op.as_str(), Size(*value)),
+            Self::Number { name, op, value } => write!(f, "{name} {} {}", op.as_str(), NumberLiteral(*value)),
+            Self::Duration { name, op, value } => write!(f, "{name} {} {}", op.as_str(), DurationLiteral(*value)),
+            Self::Bytes { name, op, value } => write!(f, "{name} {} {}", op.as_str(), SizeLiteral(*value)),
             Self::Ip { name, negative, range } => {
                 write!(f, "{name} {} ip({})", if *negative { "!=" } else { "=" }, Quoted(range))
             }
             Self::And(left, right) => {
                 let enclosed = (matches!(**left, Self::Or(..)), matches!(**right, Self::Or(..) | Self::And(..)));
-                write!(f, "{} and {}", Enclosed(enclosed.0, left), Enclosed(enclosed.1, right))
+                write!(f, "{} and {}", MaybeParenthesized(enclosed.0, left), MaybeParenthesized(enclosed.1, right))
             }
-            Self::Or(left, right) => write!(f, "{left} or {}", Enclosed(matches!(**right, Self::Or(..)), right)),
+            Self::Or(left, right) => write!(f, "{left} or {}", MaybeParenthesized(matches!(**right, Self::Or(..)), right)),
         }
     }
 }
 
 /// Formats a value, in parentheses if the flag is set.
-struct Enclosed<'a, T>(bool, &'a T);
+struct MaybeParenthesized<'a, T>(bool, &'a T);
 
-impl<T: fmt::Display> fmt::Display for Enclosed<'_, T> {
+impl<T: fmt::Display> fmt::Display for MaybeParenthesized<'_, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0 { write!(f, "({})", self.1) } else { self.1.fmt(f) }
     }
@@ -188,9 +188,9 @@ impl BinaryOp {
         self,
         left: &'a MetricExpr,
         right: &'a MetricExpr,
-    ) -> (Enclosed<'a, MetricExpr>, Enclosed<'a, MetricExpr>) {
-        let tightness = |side: &MetricExpr| match side {
-            MetricExpr::Binary { op, .. } => op.tightness(),
+    ) -> (MaybeParenthesized<'a, MetricExpr>, MaybeParenthesized<'a, MetricExpr>) {
+        let precedence = |side: &MetricExpr| match side {
+            MetricExpr::Binary { op, .. } => op.precedence(),
             MetricExpr::Number(_)
             | MetricExpr::Vector(_)
             | MetricExpr::Range(_)
@@ -199,9 +199,9 @@ impl BinaryOp {
         };
         let to_the_right = self == Self::Power;
         let looser = |side: &MetricExpr, same: bool| {
-            tightness(side) < self.tightness() || (same && tightness(side) == self.tightness())
+            precedence(side) < self.precedence() || (same && precedence(side) == self.precedence())
         };
-        (Enclosed(looser(left, to_the_right), left), Enclosed(looser(right, !to_the_right), right))
+        (MaybeParenthesized(looser(left, to_the_right), left), MaybeParenthesized(looser(right, !to_the_right), right))
     }
 }
 
@@ -214,7 +214,7 @@ impl fmt::Display for LabelFormat {
     }
 }
 
-impl fmt::Display for LabelChoice {
+impl fmt::Display for LabelSelection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Name(name) => f.write_str(name),
@@ -228,20 +228,20 @@ impl fmt::Display for Stage {
         let space = |empty: bool| if empty { "" } else { " " };
         match self {
             Self::Filter(filter) => filter.fmt(f),
-            Self::Json(fields) => write!(f, "| json{}{}", space(fields.is_empty()), Listed(fields)),
+            Self::Json(fields) => write!(f, "| json{}{}", space(fields.is_empty()), CommaSeparated(fields)),
             Self::Logfmt { strict, keep_empty, fields } => {
                 let strict = if *strict { " --strict" } else { "" };
                 let keep = if *keep_empty { " --keep-empty" } else { "" };
-                write!(f, "| logfmt{strict}{keep}{}{}", space(fields.is_empty()), Listed(fields))
+                write!(f, "| logfmt{strict}{keep}{}{}", space(fields.is_empty()), CommaSeparated(fields))
             }
             Self::Pattern(pattern) => write!(f, "| pattern {}", Quoted(pattern)),
             Self::Regexp(regex) => write!(f, "| regexp {}", Quoted(regex)),
             Self::Unpack => f.write_str("| unpack"),
-            Self::Labels(filter) => Piped(filter).fmt(f),
+            Self::Labels(filter) => LabelFilterStage(filter).fmt(f),
             Self::LineFormat(template) => write!(f, "| line_format {}", Quoted(template)),
-            Self::LabelFormat(formats) => write!(f, "| label_format {}", Listed(formats)),
-            Self::Drop(choices) => write!(f, "| drop {}", Listed(choices)),
-            Self::Keep(choices) => write!(f, "| keep {}", Listed(choices)),
+            Self::LabelFormat(formats) => write!(f, "| label_format {}", CommaSeparated(formats)),
+            Self::Drop(choices) => write!(f, "| drop {}", CommaSeparated(choices)),
+            Self::Keep(choices) => write!(f, "| keep {}", CommaSeparated(choices)),
             Self::Decolorize => f.write_str("| decolorize"),
         }
     }
@@ -249,7 +249,7 @@ impl fmt::Display for Stage {
 
 impl fmt::Display for LogExpr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{{{}}}", Listed(&self.matchers))?;
+        write!(f, "{{{}}}", CommaSeparated(&self.matchers))?;
         self.stages.iter().try_for_each(|stage| write!(f, " {stage}"))
     }
 }
@@ -258,20 +258,20 @@ impl fmt::Display for Unwrap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let label = &self.label;
         match self.convert {
-            Convert::Number => write!(f, "| unwrap {label}")?,
-            Convert::Duration => write!(f, "| unwrap duration({label})")?,
-            Convert::DurationSeconds => write!(f, "| unwrap duration_seconds({label})")?,
-            Convert::Bytes => write!(f, "| unwrap bytes({label})")?,
+            UnwrapConversion::Number => write!(f, "| unwrap {label}")?,
+            UnwrapConversion::Duration => write!(f, "| unwrap duration({label})")?,
+            UnwrapConversion::DurationSeconds => write!(f, "| unwrap duration_seconds({label})")?,
+            UnwrapConversion::Bytes => write!(f, "| unwrap bytes({label})")?,
         }
-        self.filters.iter().try_for_each(|filter| write!(f, " {}", Piped(filter)))
+        self.filters.iter().try_for_each(|filter| write!(f, " {}", LabelFilterStage(filter)))
     }
 }
 
 impl fmt::Display for Grouping {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::By(names) => write!(f, "by ({})", Listed(names)),
-            Self::Without(names) => write!(f, "without ({})", Listed(names)),
+            Self::By(names) => write!(f, "by ({})", CommaSeparated(names)),
+            Self::Without(names) => write!(f, "without ({})", CommaSeparated(names)),
         }
     }
 }
@@ -280,27 +280,27 @@ impl fmt::Display for RangeExpr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}(", self.op.as_str())?;
         if let Some(parameter) = self.parameter {
-            write!(f, "{}, ", Real(parameter))?;
+            write!(f, "{}, ", NumberLiteral(parameter))?;
         }
         self.logs.fmt(f)?;
         if let Some(unwrap) = &self.unwrap {
             write!(f, " {unwrap}")?;
         }
-        write!(f, " [{}]", Span(self.window))?;
+        write!(f, " [{}]", DurationLiteral(self.window))?;
         if self.offset != 0 {
-            write!(f, " offset {}", Span(self.offset))?;
+            write!(f, " offset {}", DurationLiteral(self.offset))?;
         }
         f.write_str(")")?;
         self.grouping.as_ref().map_or(Ok(()), |grouping| write!(f, " {grouping}"))
     }
 }
 
-impl fmt::Display for Matching {
+impl fmt::Display for VectorMatching {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::On(names) => write!(f, " on ({})", Listed(names)),
+            Self::On(names) => write!(f, " on ({})", CommaSeparated(names)),
             Self::Ignoring(names) if names.is_empty() => Ok(()),
-            Self::Ignoring(names) => write!(f, " ignoring ({})", Listed(names)),
+            Self::Ignoring(names) => write!(f, " ignoring ({})", CommaSeparated(names)),
         }
     }
 }
@@ -309,8 +309,8 @@ impl fmt::Display for Cardinality {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::OneToOne => Ok(()),
-            Self::ManyToOne(names) => write!(f, " group_left ({})", Listed(names)),
-            Self::OneToMany(names) => write!(f, " group_right ({})", Listed(names)),
+            Self::ManyToOne(names) => write!(f, " group_left ({})", CommaSeparated(names)),
+            Self::OneToMany(names) => write!(f, " group_right ({})", CommaSeparated(names)),
         }
     }
 }
@@ -318,8 +318,8 @@ impl fmt::Display for Cardinality {
 impl fmt::Display for MetricExpr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Number(number) => Real(*number).fmt(f),
-            Self::Vector(number) => write!(f, "vector({})", Real(*number)),
+            Self::Number(number) => NumberLiteral(*number).fmt(f),
+            Self::Vector(number) => write!(f, "vector({})", NumberLiteral(*number)),
             Self::Range(range) => range.fmt(f),
             Self::Aggregate { op, parameter, grouping, inner } => {
                 write!(f, "{}", op.as_str())?;
@@ -335,7 +335,7 @@ impl fmt::Display for MetricExpr {
                 let bool_modifier = if *bool_modifier { " bool" } else { "" };
                 let (left, right) = op.enclosed(left, right);
                 // `group_left` and `group_right` must follow `on` or `ignoring`, even if the label list is empty.
-                let bare = *matching == Matching::Ignoring(Vec::new()) && *cardinality != Cardinality::OneToOne;
+                let bare = *matching == VectorMatching::Ignoring(Vec::new()) && *cardinality != Cardinality::OneToOne;
                 let ignoring = if bare { " ignoring ()" } else { "" };
                 write!(f, "{left} {}{bool_modifier}{ignoring}{matching}{cardinality} {right}", op.as_str())
             }

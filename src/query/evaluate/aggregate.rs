@@ -7,13 +7,13 @@ use millpond_base::label::Labels;
 
 use super::Series;
 use crate::ast::{AggregateOp, Grouping};
-use crate::exact::{Moments, Sum, least, most};
-use crate::scan::grouped;
+use crate::exact::{ExactMoments, ExactSum, min_ignoring_nan, max_ignoring_nan};
+use crate::scan::group_labels;
 
 fn groups(grouping: &Grouping, series: Vec<Series>) -> BTreeMap<Labels, Vec<Series>> {
     let mut groups: BTreeMap<Labels, Vec<Series>> = BTreeMap::new();
     for series in series {
-        groups.entry(grouped(grouping, &series.labels)).or_default().push(series);
+        groups.entry(group_labels(grouping, &series.labels)).or_default().push(series);
     }
     groups
 }
@@ -29,7 +29,7 @@ fn by_points(members: &[Series]) -> Vec<(u32, usize, f64)> {
 }
 
 /// Aggregates each group into one series.
-pub(super) fn aggregated(op: AggregateOp, grouping: &Grouping, series: Vec<Series>) -> Vec<Series> {
+pub(super) fn aggregate(op: AggregateOp, grouping: &Grouping, series: Vec<Series>) -> Vec<Series> {
     let group = |(labels, members): (Labels, Vec<Series>)| {
         let values = by_points(&members);
         let chunks = values.chunk_by(|a, b| a.0 == b.0);
@@ -44,15 +44,15 @@ fn fold(op: AggregateOp, values: impl ExactSizeIterator<Item = f64>) -> f64 {
     let count = values.len() as f64;
     match op {
         AggregateOp::Count => count,
-        AggregateOp::Min => values.fold(f64::NAN, least),
-        AggregateOp::Max => values.fold(f64::NAN, most),
+        AggregateOp::Min => values.fold(f64::NAN, min_ignoring_nan),
+        AggregateOp::Max => values.fold(f64::NAN, max_ignoring_nan),
         AggregateOp::Sum | AggregateOp::Avg => {
-            let mut sum = Sum::default();
+            let mut sum = ExactSum::default();
             values.for_each(|value| sum.add(value));
             if op == AggregateOp::Avg { sum.value() / count } else { sum.value() }
         }
         AggregateOp::Stddev | AggregateOp::Stdvar => {
-            let mut moments = Moments::default();
+            let mut moments = ExactMoments::default();
             values.for_each(|value| moments.add(value));
             if op == AggregateOp::Stddev { moments.variance().sqrt() } else { moments.variance() }
         }
@@ -76,7 +76,7 @@ fn order(descending: bool, a: f64, b: f64) -> Ordering {
 
 /// Implements `topk` and `bottomk`: keeps the `count` largest or smallest values of each group at each point. Ties go to the series whose
 /// labels sort first.
-pub(super) fn extreme(count: u32, largest: bool, grouping: &Grouping, series: Vec<Series>) -> Vec<Series> {
+pub(super) fn top_k(count: u32, largest: bool, grouping: &Grouping, series: Vec<Series>) -> Vec<Series> {
     let mut kept = Vec::new();
     for mut members in groups(grouping, series).into_values() {
         members.sort_by(|a, b| a.labels.cmp(&b.labels));
@@ -88,7 +88,7 @@ pub(super) fn extreme(count: u32, largest: bool, grouping: &Grouping, series: Ve
                 members[*member].points.push((*point, *value));
             }
         }
-        kept.extend(super::some(members));
+        kept.extend(super::non_empty(members));
     }
     kept.sort_by(|a, b| a.labels.cmp(&b.labels));
     kept

@@ -8,35 +8,35 @@ use std::collections::{BTreeMap, BTreeSet};
 use millpond_base::label::Labels;
 use millpond_base::mutant;
 
-use super::{Operation, Series, some, united};
-use crate::ast::{BinaryOp, Cardinality, Grouping, Matching};
-use crate::error::{QueryError, Side};
-use crate::scan::grouped;
+use super::{BinaryOperation, Series, non_empty, merge_same_labels};
+use crate::ast::{BinaryOp, Cardinality, Grouping, VectorMatching};
+use crate::error::{QueryError, OperandSide};
+use crate::scan::group_labels;
 
 /// The left and right series of one match group.
 #[derive(Default)]
-struct Group {
+struct MatchGroup {
     left: Vec<Series>,
     right: Vec<Series>,
 }
 
-fn groups(matching: &Matching, left: Vec<Series>, right: Vec<Series>) -> BTreeMap<Labels, Group> {
+fn groups(matching: &VectorMatching, left: Vec<Series>, right: Vec<Series>) -> BTreeMap<Labels, MatchGroup> {
     let grouping = match matching {
-        Matching::On(names) => Grouping::By(names.clone()),
-        Matching::Ignoring(names) => Grouping::Without(names.clone()),
+        VectorMatching::On(names) => Grouping::By(names.clone()),
+        VectorMatching::Ignoring(names) => Grouping::Without(names.clone()),
     };
-    let mut groups: BTreeMap<Labels, Group> = BTreeMap::new();
+    let mut groups: BTreeMap<Labels, MatchGroup> = BTreeMap::new();
     for series in left {
-        groups.entry(grouped(&grouping, &series.labels)).or_default().left.push(series);
+        groups.entry(group_labels(&grouping, &series.labels)).or_default().left.push(series);
     }
     for series in right {
-        groups.entry(grouped(&grouping, &series.labels)).or_default().right.push(series);
+        groups.entry(group_labels(&grouping, &series.labels)).or_default().right.push(series);
     }
     groups
 }
 
 /// Applies `and`, `or` or `unless`.
-pub(super) fn set(op: BinaryOp, matching: &Matching, left: Vec<Series>, right: Vec<Series>) -> Vec<Series> {
+pub(super) fn apply_set_operator(op: BinaryOp, matching: &VectorMatching, left: Vec<Series>, right: Vec<Series>) -> Vec<Series> {
     let points = |series: &[Series]| -> BTreeSet<u32> {
         series.iter().flat_map(|series| &series.points).map(|(point, _)| *point).collect()
     };
@@ -44,7 +44,7 @@ pub(super) fn set(op: BinaryOp, matching: &Matching, left: Vec<Series>, right: V
         series.iter_mut().for_each(|series| series.points.retain(|(point, _)| keeps(point)));
         series
     };
-    let group = |Group { left, right }: Group| match op {
+    let group = |MatchGroup { left, right }: MatchGroup| match op {
         BinaryOp::And => {
             let others = points(&right);
             kept(left, &|point| others.contains(point))
@@ -66,18 +66,18 @@ pub(super) fn set(op: BinaryOp, matching: &Matching, left: Vec<Series>, right: V
         | BinaryOp::Compare(_) => unreachable!("not a set operator"),
     };
     let series = groups(matching, left, right).into_values().flat_map(group);
-    united(series).expect("series with the same labels are in one group and never share a point")
+    merge_same_labels(series).expect("series with the same labels are in one group and never share a point")
 }
 
 /// The "one" side of a match group, indexed by point.
-struct Alone<'a> {
+struct OneSide<'a> {
     series: &'a [Series],
     /// (point, series index, value), sorted by point.
     values: Vec<(u32, usize, f64)>,
 }
 
-impl<'a> Alone<'a> {
-    fn new(series: &'a [Series], side: Side, group: &Labels) -> Result<Self, QueryError> {
+impl<'a> OneSide<'a> {
+    fn new(series: &'a [Series], side: OperandSide, group: &Labels) -> Result<Self, QueryError> {
         let mut values: Vec<(u32, usize, f64)> = Vec::new();
         for (index, series) in series.iter().enumerate() {
             values.extend(series.points.iter().map(|(point, value)| (*point, index, *value)));
@@ -102,71 +102,71 @@ impl<'a> Alone<'a> {
 }
 
 /// Applies an arithmetic or comparison operator to two vectors.
-pub(super) fn matched(
-    operation: Operation,
-    matching: &Matching,
+pub(super) fn apply_binary_operator(
+    operation: BinaryOperation,
+    matching: &VectorMatching,
     cardinality: &Cardinality,
     left: Vec<Series>,
     right: Vec<Series>,
 ) -> Result<Vec<Series>, QueryError> {
     let mut found = Vec::new();
-    for (labels, Group { left, right }) in groups(matching, left, right) {
+    for (labels, MatchGroup { left, right }) in groups(matching, left, right) {
         match cardinality {
             Cardinality::OneToOne => found.extend(one_to_one(operation, labels, &left, &right)?),
             Cardinality::ManyToOne(included) => {
-                let alone = Alone::new(&right, Side::Right, &labels)?;
-                let apply = |many, one| operation.number(many, one);
-                found.extend(left.iter().flat_map(|many| many_to_one(many, &alone, included, apply)));
+                let one_side = OneSide::new(&right, OperandSide::Right, &labels)?;
+                let apply = |many, one| operation.apply(many, one);
+                found.extend(left.iter().flat_map(|many| many_to_one(many, &one_side, included, apply)));
             }
             Cardinality::OneToMany(included) => {
-                let alone = Alone::new(&left, Side::Left, &labels)?;
-                let apply = |many, one| operation.number(one, many);
-                found.extend(right.iter().flat_map(|many| many_to_one(many, &alone, included, apply)));
+                let one_side = OneSide::new(&left, OperandSide::Left, &labels)?;
+                let apply = |many, one| operation.apply(one, many);
+                found.extend(right.iter().flat_map(|many| many_to_one(many, &one_side, included, apply)));
             }
         }
     }
-    united(found.into_iter()).map_err(|_| QueryError::GroupingNotUnique)
+    merge_same_labels(found.into_iter()).map_err(|_| QueryError::GroupingNotUnique)
 }
 
 fn one_to_one(
-    operation: Operation,
+    operation: BinaryOperation,
     labels: Labels,
     left: &[Series],
     right: &[Series],
 ) -> Result<Option<Series>, QueryError> {
-    let alone = Alone::new(right, Side::Right, &labels)?;
+    let one_side = OneSide::new(right, OperandSide::Right, &labels)?;
     let mut points: Vec<(u32, f64)> = Vec::new();
     for (point, number) in left.iter().flat_map(|series| &series.points) {
-        let Some((_, _, other)) = alone.at(*point) else { continue };
-        points.extend(operation.number(*number, other).map(|result| (*point, result)));
+        let Some((_, _, other)) = one_side.at(*point) else { continue };
+        points.extend(operation.apply(*number, other).map(|result| (*point, result)));
     }
     points.sort_by_key(|(point, _)| *point);
     if points.windows(2).any(|pair| pair[0].0 == pair[1].0) {
         return Err(QueryError::ManyToOne);
     }
-    Ok(some(vec![Series { labels, points }]).pop())
+    Ok(non_empty(vec![Series { labels, points }]).pop())
 }
 
 /// Evaluates one series of the "many" side. Returns a series for each "one" series that it matches over time.
 fn many_to_one(
     many: &Series,
-    alone: &Alone<'_>,
+    one_side: &OneSide<'_>,
     included: &[String],
     apply: impl Fn(f64, f64) -> Option<f64>,
 ) -> Vec<Series> {
     let mut found: BTreeMap<usize, Series> = BTreeMap::new();
     let included = if mutant!(GroupLabelsNotTaken) { &[] } else { included };
     for (point, number) in &many.points {
-        let Some((one, index, other)) = alone.at(*point) else { continue };
+        let Some((one, index, other)) = one_side.at(*point) else { continue };
         let Some(result) = apply(*number, other) else { continue };
-        let series = || Series { labels: with(&many.labels, included, &one.labels), points: Vec::new() };
+        let series = || Series { labels: with_included_labels(&many.labels, included, &one.labels), points: Vec::new() };
         found.entry(index).or_insert_with(series).points.push((*point, result));
     }
     found.into_values().collect()
 }
 
 /// Returns `labels` with the `included` labels copied from `from`. Those that `from` lacks are removed.
-fn with(labels: &Labels, included: &[String], from: &Labels) -> Labels {
+fn with_included_labels(labels: &Labels, included: &[String], from: &Labels) -> Labels {
     let own = labels.iter();
     let other = included.iter().map(|name| (name.as_str(), from.get(name).unwrap_or("")));
     Labels::new(own.chain(other))

@@ -12,7 +12,7 @@ use millpond_base::label::Labels;
 
 use super::ast::{AggregateOp, BinaryOp, MetricExpr};
 use super::error::QueryError;
-use super::plan::Points;
+use super::plan::EvalPoints;
 
 /// A labeled time series.
 #[derive(Clone, Debug, PartialEq)]
@@ -24,7 +24,7 @@ pub struct Series {
 
 /// The result of evaluating a metric expression.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Value {
+pub enum MetricValue {
     /// The same number at every point.
     Scalar(f64),
     /// Non-empty series with distinct labels. They are sorted by labels, unless an instant query uses `sort`.
@@ -33,8 +33,8 @@ pub enum Value {
 
 /// Evaluates metric expressions at a set of points.
 #[derive(Clone, Copy, Debug)]
-pub struct When {
-    pub points: Points,
+pub struct MetricEvaluator {
+    pub points: EvalPoints,
     /// Whether this is an instant query, which has a single point.
     pub instant: bool,
 }
@@ -43,7 +43,7 @@ fn no_labels() -> Labels {
     Labels::new::<&str, &str>([])
 }
 
-impl When {
+impl MetricEvaluator {
     /// Returns an unlabeled series with the same value at every point.
     pub fn constant(&self, number: f64) -> Series {
         Series { labels: no_labels(), points: (0..self.points.count).map(|point| (point, number)).collect() }
@@ -60,83 +60,83 @@ impl When {
         &self,
         expr: &MetricExpr,
         ranges: &mut impl Iterator<Item = Vec<Series>>,
-    ) -> Result<Value, QueryError> {
+    ) -> Result<MetricValue, QueryError> {
         match expr {
-            MetricExpr::Number(number) => Ok(Value::Scalar(*number)),
-            MetricExpr::Vector(number) => Ok(Value::Vector(vec![self.constant(*number)])),
+            MetricExpr::Number(number) => Ok(MetricValue::Scalar(*number)),
+            MetricExpr::Vector(number) => Ok(MetricValue::Vector(vec![self.constant(*number)])),
             MetricExpr::Range(_) => {
-                Ok(Value::Vector(some(ranges.next().expect("each range aggregation has a result"))))
+                Ok(MetricValue::Vector(non_empty(ranges.next().expect("each range aggregation has a result"))))
             }
             MetricExpr::Aggregate { op, parameter, grouping, inner } => {
                 let series = vector(self.evaluate(inner, ranges)?);
-                Ok(Value::Vector(match op {
+                Ok(MetricValue::Vector(match op {
                     AggregateOp::Sort | AggregateOp::SortDesc if !self.instant => series,
                     AggregateOp::Sort => aggregate::sorted(series, false),
                     AggregateOp::SortDesc => aggregate::sorted(series, true),
                     AggregateOp::Topk | AggregateOp::ApproxTopk => {
-                        aggregate::extreme(parameter.unwrap_or(0), true, grouping, series)
+                        aggregate::top_k(parameter.unwrap_or(0), true, grouping, series)
                     }
-                    AggregateOp::Bottomk => aggregate::extreme(parameter.unwrap_or(0), false, grouping, series),
+                    AggregateOp::Bottomk => aggregate::top_k(parameter.unwrap_or(0), false, grouping, series),
                     AggregateOp::Sum
                     | AggregateOp::Count
                     | AggregateOp::Min
                     | AggregateOp::Max
                     | AggregateOp::Avg
                     | AggregateOp::Stddev
-                    | AggregateOp::Stdvar => aggregate::aggregated(*op, grouping, series),
+                    | AggregateOp::Stdvar => aggregate::aggregate(*op, grouping, series),
                 }))
             }
             MetricExpr::Binary { op, bool_modifier, matching, cardinality, left, right } => {
                 let (left, right) = (self.evaluate(left, ranges)?, self.evaluate(right, ranges)?);
-                let operation = Operation { op: *op, as_bool: *bool_modifier };
+                let operation = BinaryOperation { op: *op, as_bool: *bool_modifier };
                 Ok(match (left, right) {
-                    (Value::Scalar(left), Value::Scalar(right)) => Value::Scalar(operation.scalar(left, right)),
-                    (Value::Vector(left), Value::Scalar(right)) => {
-                        Value::Vector(map(left, |left| operation.number(left, right)))
+                    (MetricValue::Scalar(left), MetricValue::Scalar(right)) => MetricValue::Scalar(operation.apply_scalars(left, right)),
+                    (MetricValue::Vector(left), MetricValue::Scalar(right)) => {
+                        MetricValue::Vector(map(left, |left| operation.apply(left, right)))
                     }
-                    (Value::Scalar(left), Value::Vector(right)) => {
-                        Value::Vector(map(right, |right| operation.number_of_right(left, right)))
+                    (MetricValue::Scalar(left), MetricValue::Vector(right)) => {
+                        MetricValue::Vector(map(right, |right| operation.apply_scalar_left(left, right)))
                     }
-                    (Value::Vector(left), Value::Vector(right)) if op.is_set() => {
-                        Value::Vector(matching::set(*op, matching, left, right))
+                    (MetricValue::Vector(left), MetricValue::Vector(right)) if op.is_set() => {
+                        MetricValue::Vector(matching::apply_set_operator(*op, matching, left, right))
                     }
-                    (Value::Vector(left), Value::Vector(right)) => {
-                        Value::Vector(matching::matched(operation, matching, cardinality, left, right)?)
+                    (MetricValue::Vector(left), MetricValue::Vector(right)) => {
+                        MetricValue::Vector(matching::apply_binary_operator(operation, matching, cardinality, left, right)?)
                     }
                 })
             }
             MetricExpr::LabelReplace { inner, to, replacement, from, regex } => {
-                let replace = replace::Replace::new(to, replacement, from, regex)?;
+                let replace = replace::LabelReplacer::new(to, replacement, from, regex)?;
                 let replaced = vector(self.evaluate(inner, ranges)?).into_iter().map(|series| replace.apply(series));
                 let labels = |labels: Labels| QueryError::SameLabels { labels: labels.to_string() };
-                united(replaced).map(Value::Vector).map_err(labels)
+                merge_same_labels(replaced).map(MetricValue::Vector).map_err(labels)
             }
         }
     }
 }
 
-fn vector(value: Value) -> Vec<Series> {
+fn vector(value: MetricValue) -> Vec<Series> {
     match value {
-        Value::Vector(series) => series,
-        Value::Scalar(_) => unreachable!("the parser rejects a scalar where a vector is required"),
+        MetricValue::Vector(series) => series,
+        MetricValue::Scalar(_) => unreachable!("the parser rejects a scalar where a vector is required"),
     }
 }
 
 /// Removes the series that have no points.
-fn some(series: Vec<Series>) -> Vec<Series> {
+fn non_empty(series: Vec<Series>) -> Vec<Series> {
     series.into_iter().filter(|series| !series.points.is_empty()).collect()
 }
 
 /// A binary operator with its `bool` modifier.
 #[derive(Clone, Copy, Debug)]
-struct Operation {
+struct BinaryOperation {
     op: BinaryOp,
     as_bool: bool,
 }
 
-impl Operation {
+impl BinaryOperation {
     /// Applies the operator to two samples. Without `bool`, a comparison returns the left value if true and `None` if false.
-    fn number(self, left: f64, right: f64) -> Option<f64> {
+    fn apply(self, left: f64, right: f64) -> Option<f64> {
         Some(match self.op {
             BinaryOp::Add => left + right,
             BinaryOp::Subtract => left - right,
@@ -146,8 +146,8 @@ impl Operation {
             BinaryOp::Divide => left / right,
             BinaryOp::Modulo => left % right,
             BinaryOp::Power => left.powf(right),
-            BinaryOp::Compare(compare) if self.as_bool => f64::from(u8::from(compare.holds(&left, &right))),
-            BinaryOp::Compare(compare) => return compare.holds(&left, &right).then_some(left),
+            BinaryOp::Compare(compare) if self.as_bool => f64::from(u8::from(compare.evaluate(&left, &right))),
+            BinaryOp::Compare(compare) => return compare.evaluate(&left, &right).then_some(left),
             BinaryOp::And | BinaryOp::Or | BinaryOp::Unless => {
                 unreachable!("the parser allows set operators only between vectors")
             }
@@ -155,14 +155,14 @@ impl Operation {
     }
 
     /// Like `number`, for a scalar on the left and a sample on the right. A true comparison returns the right value.
-    fn number_of_right(self, left: f64, right: f64) -> Option<f64> {
+    fn apply_scalar_left(self, left: f64, right: f64) -> Option<f64> {
         let filters = matches!(self.op, BinaryOp::Compare(_)) && !self.as_bool;
-        self.number(left, right).map(|number| if filters { right } else { number })
+        self.apply(left, right).map(|number| if filters { right } else { number })
     }
 
     /// Applies the operator to two scalars. A comparison returns 0 or 1.
-    fn scalar(self, left: f64, right: f64) -> f64 {
-        Self { as_bool: true, ..self }.number(left, right).unwrap_or(f64::NAN)
+    fn apply_scalars(self, left: f64, right: f64) -> f64 {
+        Self { as_bool: true, ..self }.apply(left, right).unwrap_or(f64::NAN)
     }
 }
 
@@ -176,27 +176,27 @@ fn map(mut series: Vec<Series>, apply: impl Fn(f64) -> Option<f64>) -> Vec<Serie
             None => false,
         });
     }
-    some(series)
+    non_empty(series)
 }
 
 /// Merges series that have the same labels, and sorts the result by labels.
 ///
 /// # Errors
 /// Returns the labels of two such series if they have a value at the same point.
-fn united(all: impl Iterator<Item = Series>) -> Result<Vec<Series>, Labels> {
-    let mut united: BTreeMap<Labels, Vec<(u32, f64)>> = BTreeMap::new();
+fn merge_same_labels(all: impl Iterator<Item = Series>) -> Result<Vec<Series>, Labels> {
+    let mut merge_same_labels: BTreeMap<Labels, Vec<(u32, f64)>> = BTreeMap::new();
     for Series { labels, points } in all {
-        united.entry(labels).or_default().extend(points);
+        merge_same_labels.entry(labels).or_default().extend(points);
     }
-    let mut series = Vec::with_capacity(united.len());
-    for (labels, mut points) in united {
+    let mut series = Vec::with_capacity(merge_same_labels.len());
+    for (labels, mut points) in merge_same_labels {
         points.sort_by_key(|(point, _)| *point);
         if points.windows(2).any(|pair| pair[0].0 == pair[1].0) {
             return Err(labels);
         }
         series.push(Series { labels, points });
     }
-    Ok(some(series))
+    Ok(non_empty(series))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use regex_automata::meta::Regex;
 
 use super::Series;
 use crate::error::QueryError;
-use crate::pattern::value_regex;
+use crate::filters::value_regex;
 
 /// A part of a replacement string.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,7 +16,7 @@ enum ReplacementPiece {
 }
 
 /// A compiled `label_replace` call.
-pub(super) struct Replace<'a> {
+pub(super) struct LabelReplacer<'a> {
     to: &'a str,
     from: &'a str,
     regex: Regex,
@@ -55,7 +55,7 @@ fn parts(replacement: &str, group: impl Fn(&str) -> Option<usize>) -> Vec<Replac
     parts
 }
 
-impl<'a> Replace<'a> {
+impl<'a> LabelReplacer<'a> {
     /// Returns a parse error if the regex is invalid.
     pub(super) fn new(to: &'a str, replacement: &str, from: &'a str, regex: &str) -> Result<Self, QueryError> {
         let regex = value_regex(regex)?;
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     fn replaced(value: &str, replacement: &str, regex: &str) -> Option<String> {
-        let replace = Replace::new("to", replacement, "from", regex).unwrap();
+        let replace = LabelReplacer::new("to", replacement, "from", regex).unwrap();
         let series = Series { labels: Labels::new([("from", value), ("to", "old")]), points: Vec::new() };
         replace.apply(series).labels.get("to").map(str::to_owned)
     }
@@ -114,6 +114,6 @@ mod tests {
         ] {
             assert_eq!(replaced(value, replacement, regex).as_deref(), expected, "{value} {replacement} {regex}");
         }
-        assert!(Replace::new("to", "", "from", "(").is_err());
+        assert!(LabelReplacer::new("to", "", "from", "(").is_err());
     }
 }

@@ -11,9 +11,9 @@ use millpond_base::limits::{FIELD_VALUES_HELD_MAX, FIELDS_HELD_MAX};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Field;
+use super::DetectedField;
 use crate::ast::{LogExpr, Stage};
-use crate::pipeline::{ERROR, ERROR_DETAILS, Origin, Pipeline, Record, json_paths};
+use crate::pipeline::{ERROR, ERROR_DETAILS, LabelOrigin, Pipeline, PipelineInput, json_paths};
 use crate::time::duration;
 
 /// A request for the fields of the newest records in [start, end).
@@ -49,7 +49,7 @@ pub enum FieldKind {
 
 /// A field detected by one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FoundField {
+pub struct PartialField {
     pub label: String,
     pub kind: FieldKind,
     /// Whether it was seen in JSON lines.
@@ -102,7 +102,7 @@ impl FieldKind {
     }
 
     /// Returns the narrowest type that includes both.
-    fn or(self, other: Self) -> Self {
+    fn widen(self, other: Self) -> Self {
         let number = |kind| matches!(kind, Self::Int | Self::Float);
         if self == other {
             self
@@ -116,7 +116,7 @@ impl FieldKind {
 
 /// Where a field value was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Source {
+enum FieldSource {
     Metadata,
     Json,
     Logfmt,
@@ -124,12 +124,12 @@ enum Source {
 }
 
 /// The compiled parsers used for detection.
-pub struct Parsers {
+pub struct DetectionParsers {
     json: Pipeline,
     logfmt: Pipeline,
 }
 
-impl Parsers {
+impl DetectionParsers {
     pub fn new() -> Self {
         let one = |stage: Stage| Pipeline::new(&[stage]).expect("a parser without arguments always compiles");
         let logfmt = Stage::Logfmt { strict: false, keep_empty: false, fields: Vec::new() };
@@ -137,7 +137,7 @@ impl Parsers {
     }
 }
 
-impl Default for Parsers {
+impl Default for DetectionParsers {
     fn default() -> Self {
         Self::new()
     }
@@ -148,7 +148,7 @@ impl Default for Parsers {
 pub struct FieldSet {
     limit: u32,
     field: Option<String>,
-    fields: BTreeMap<String, FoundField>,
+    fields: BTreeMap<String, PartialField>,
     hashes: usize,
     bytes: usize,
 }
@@ -170,43 +170,43 @@ impl FieldSet {
     }
 
     /// Detects the fields of one record.
-    pub fn read(&mut self, parsers: &Parsers, stream: &Labels, metadata: &[(&str, &str)], line: &str) {
-        let record = Record { timestamp: 0, line, labels: stream, metadata };
+    pub fn read(&mut self, parsers: &DetectionParsers, stream: &Labels, metadata: &[(&str, &str)], line: &str) {
+        let record = PipelineInput { timestamp: 0, line, labels: stream, metadata };
         let json = line.trim_start().starts_with('{').then(|| parsers.json.run(&record)).flatten();
         let json = json.filter(|processed| processed.fields.error().is_none());
-        let source = if json.is_some() { Source::Json } else { Source::Logfmt };
+        let source = if json.is_some() { FieldSource::Json } else { FieldSource::Logfmt };
         let Some(processed) = json.or_else(|| parsers.logfmt.run(&record)) else { return };
-        for (name, value) in processed.fields.of(Origin::Metadata) {
-            self.meet(name, value, line, Source::Metadata);
+        for (name, value) in processed.fields.with_origin(LabelOrigin::Metadata) {
+            self.observe(name, value, line, FieldSource::Metadata);
         }
-        let found = processed.fields.of(Origin::Parsed).filter(|(name, _)| ![ERROR, ERROR_DETAILS].contains(name));
+        let found = processed.fields.with_origin(LabelOrigin::Parsed).filter(|(name, _)| ![ERROR, ERROR_DETAILS].contains(name));
         for (name, value) in found {
-            self.meet(name, value, line, source);
+            self.observe(name, value, line, source);
         }
     }
 
     /// Adds the labels that the query's own pipeline extracted from a line.
     pub fn read_parsed(&mut self, found: &[(String, String)], line: &str) {
         let found = found.iter().filter(|(name, _)| ![ERROR, ERROR_DETAILS].contains(&name.as_str()));
-        found.for_each(|(name, value)| self.meet(name, value, line, Source::Stage));
+        found.for_each(|(name, value)| self.observe(name, value, line, FieldSource::Stage));
     }
 
-    fn meet(&mut self, label: &str, value: &str, line: &str, source: Source) {
+    fn observe(&mut self, label: &str, value: &str, line: &str, source: FieldSource) {
         if self.field.as_ref().is_some_and(|field| *field != label) || value.is_empty() {
             return;
         }
-        let (json, logfmt) = (source == Source::Json, source == Source::Logfmt);
-        let is_placed = self.fields.get(label).is_some_and(|field| !field.path.is_empty());
-        let path = if json && !is_placed { path_of(label, line) } else { Vec::new() };
+        let (json, logfmt) = (source == FieldSource::Json, source == FieldSource::Logfmt);
+        let has_path = self.fields.get(label).is_some_and(|field| !field.path.is_empty());
+        let path = if json && !has_path { path_of(label, line) } else { Vec::new() };
         let (label, kind) = (label.to_owned(), FieldKind::of(value));
         let hashes = BTreeSet::from([xxh3_64(value.as_bytes())]);
         let values = if self.field.is_some() { BTreeSet::from([value.to_owned()]) } else { BTreeSet::new() };
-        self.take(FoundField { label, kind, json, logfmt, path, hashes, values });
+        self.merge_field(PartialField { label, kind, json, logfmt, path, hashes, values });
     }
 
-    fn take(&mut self, found: FoundField) {
+    fn merge_field(&mut self, found: PartialField) {
         let texts =
-            |field: &FoundField| field.label.len() + field.path.iter().map(|part| part.len() + 24).sum::<usize>();
+            |field: &PartialField| field.label.len() + field.path.iter().map(|part| part.len() + 24).sum::<usize>();
         if !self.fields.contains_key(&found.label) {
             if self.fields.len() < FIELDS_HELD_MAX {
                 self.bytes += texts(&found) + 256 + found.values.iter().map(|value| value.len() + 64).sum::<usize>();
@@ -216,7 +216,7 @@ impl FieldSet {
             return;
         }
         let held = self.fields.get_mut(&found.label).expect("the key was checked above");
-        held.kind = held.kind.or(found.kind);
+        held.kind = held.kind.widen(found.kind);
         held.json |= found.json;
         held.logfmt |= found.logfmt;
         // Several paths can flatten to the same name. Keep the smallest, so that the result does not depend on record order.
@@ -236,23 +236,23 @@ impl FieldSet {
         }
     }
 
-    pub(super) fn absorb(&mut self, found: Vec<FoundField>) {
-        found.into_iter().for_each(|field| self.take(field));
+    pub(super) fn merge(&mut self, found: Vec<PartialField>) {
+        found.into_iter().for_each(|field| self.merge_field(field));
     }
 
     /// Returns the partial result.
-    pub fn found(self) -> Vec<FoundField> {
+    pub fn into_partial(self) -> Vec<PartialField> {
         self.fields.into_values().collect()
     }
 
-    pub(super) fn fields(self) -> Vec<Field> {
-        let shown = |found: FoundField| {
+    pub(super) fn fields(self) -> Vec<DetectedField> {
+        let describe = |found: PartialField| {
             let parsers = [("json", found.json), ("logfmt", found.logfmt)];
             let parsers = parsers.into_iter().filter(|(_, met)| *met).map(|(name, _)| name).collect();
-            let FoundField { label, kind, path, hashes, .. } = found;
-            Field { label, kind, cardinality: hashes.len(), parsers, path }
+            let PartialField { label, kind, path, hashes, .. } = found;
+            DetectedField { label, kind, cardinality: hashes.len(), parsers, path }
         };
-        self.fields.into_values().take(self.limit as usize).map(shown).collect()
+        self.fields.into_values().take(self.limit as usize).map(describe).collect()
     }
 
     pub(super) fn values(self) -> Vec<String> {
@@ -278,16 +278,16 @@ mod tests {
         FieldsQuery { logs: LogExpr::default(), start: 0, end: 1, line_limit: 100, limit: 1_000, field }
     }
 
-    fn looked(field: Option<&str>, lines: &[&str]) -> FieldSet {
+    fn detect(field: Option<&str>, lines: &[&str]) -> FieldSet {
         let mut set = FieldSet::new(&query(field));
         let stream = Labels::new([("app", "a")]);
         let metadata = [("detected_level", "info")];
-        lines.iter().for_each(|line| set.read(&Parsers::new(), &stream, &metadata, line));
+        lines.iter().for_each(|line| set.read(&DetectionParsers::new(), &stream, &metadata, line));
         set
     }
 
-    fn shown(set: FieldSet) -> Vec<String> {
-        let show = |field: Field| {
+    fn describe(set: FieldSet) -> Vec<String> {
+        let show = |field: DetectedField| {
             let (kind, count) = (field.kind.as_str(), field.cardinality);
             format!("{} {kind} {count} {} {}", field.label, field.parsers.join("+"), field.path.join("/"))
         };
@@ -313,13 +313,13 @@ mod tests {
         for (value, kind) in kinds {
             assert_eq!(FieldKind::of(value), kind, "{value}");
         }
-        assert_eq!(FieldKind::Int.or(FieldKind::Float), FieldKind::Float);
-        assert_eq!(FieldKind::Int.or(FieldKind::Boolean), FieldKind::String);
+        assert_eq!(FieldKind::Int.widen(FieldKind::Float), FieldKind::Float);
+        assert_eq!(FieldKind::Int.widen(FieldKind::Boolean), FieldKind::String);
     }
 
     #[test]
     fn detects_json_logfmt_and_metadata_fields() {
-        let json = looked(
+        let json = detect(
             None,
             &[r#"{"status": 200, "app": "b", "req": {"user-id": "u1"}, "list": [1]}"#, r#"{"status": 404}"#],
         );
@@ -329,31 +329,31 @@ mod tests {
             "req_user_id string 1 json req/user-id",
             "status int 2 json status",
         ];
-        assert_eq!(shown(json), expected);
-        let pairs = looked(None, &[r#"took=5ms msg="a \"b\" c" ok=true bare x="#, "plain text", r#"took=1s {"a":1}"#]);
+        assert_eq!(describe(json), expected);
+        let pairs = detect(None, &[r#"took=5ms msg="a \"b\" c" ok=true bare x="#, "plain text", r#"took=1s {"a":1}"#]);
         let expected =
             ["detected_level string 1  ", "msg string 1 logfmt ", "ok boolean 1 logfmt ", "took duration 2 logfmt "];
-        assert_eq!(shown(pairs), expected);
+        assert_eq!(describe(pairs), expected);
     }
 
     #[test]
     fn the_values_of_a_field_are_sorted() {
-        let set = looked(Some("user"), &["user=b x=1", "user=a x=2", "user=b", r#"{"user":"c"}"#]);
+        let set = detect(Some("user"), &["user=b x=1", "user=a x=2", "user=b", r#"{"user":"c"}"#]);
         assert_eq!(set.values(), ["a", "b", "c"]);
     }
 
     #[test]
     fn partial_results_merge_in_any_order() {
         let parts = [
-            looked(None, &["a=1 b=x"]).found(),
-            looked(None, &["a=2.5"]).found(),
-            looked(None, &[r#"{"a":1,"c":{"d":2}}"#, r#"{"c_d":2}"#]).found(),
-            looked(None, &[r#"{"c_d":2}"#, r#"{"c":{"d":2}}"#]).found(),
+            detect(None, &["a=1 b=x"]).into_partial(),
+            detect(None, &["a=2.5"]).into_partial(),
+            detect(None, &[r#"{"a":1,"c":{"d":2}}"#, r#"{"c_d":2}"#]).into_partial(),
+            detect(None, &[r#"{"c_d":2}"#, r#"{"c":{"d":2}}"#]).into_partial(),
         ];
         let sum = |order: [usize; 4]| {
             let mut set = FieldSet::new(&query(None));
-            order.into_iter().for_each(|at| set.absorb(parts[at].clone()));
-            shown(set)
+            order.into_iter().for_each(|at| set.merge(parts[at].clone()));
+            describe(set)
         };
         let first = sum([0, 1, 2, 3]);
         assert_eq!((first[0].as_str(), first[2].as_str()), ("a float 2 json+logfmt a", "c_d int 1 json c/d"));
@@ -363,12 +363,12 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_lines_never_panic(line in "\\PC{0,80}") {
-            looked(None, &[&line]).fields();
+            detect(None, &[&line]).fields();
         }
 
         #[test]
         fn arbitrary_pairs_never_panic(line in "[a\"\\\\= {}:1,é]{0,40}") {
-            looked(Some("a"), &[&line]).values();
+            detect(Some("a"), &[&line]).values();
         }
     }
 }

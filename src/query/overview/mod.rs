@@ -1,6 +1,6 @@
 //! Overview queries, which summarize logs instead of returning them: index stats, volume, detected labels and fields, and patterns.
 //!
-//! Shards receive an [`OverviewWant`] and return an [`OverviewFound`]. [`Overseen`] merges these in any order. Responses follow Loki's HTTP
+//! Shards receive an [`OverviewOperation`] and return an [`PartialOverview`]. [`OverviewMerger`] merges these in any order. Responses follow Loki's HTTP
 //! API (<https://grafana.com/docs/loki/latest/reference/loki-http-api/>).
 
 pub mod detected;
@@ -9,28 +9,28 @@ pub mod volume;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use detected::{FieldSet, FieldsQuery, FoundField};
+use detected::{FieldSet, FieldsQuery, PartialField};
 use millpond_base::label::Labels;
 use millpond_base::limits;
-use patterns::{FoundPattern, Miner, PatternsQuery};
+use patterns::{PartialPattern, PatternMiner, PatternsQuery};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use volume::{FoundVolume, Volume, VolumeBy, VolumeQuery};
+use volume::{PartialVolume, VolumeAccumulator, VolumeBy, VolumeQuery};
 
 use super::ast::Expr;
 use super::error::QueryError;
 use super::evaluate::Series;
-use super::merge::Outcome;
+use super::merge::ResultData;
 use super::parser;
-use super::partial::{Found, Pairs};
-use super::plan::{self, Points, Query, StreamsQuery, StreamsWant, Want};
+use super::partial::{PartialData, Pairs};
+use super::plan::{self, EvalPoints, Query, StreamsQuery, StreamsResultKind, ShardOperation};
 
 /// A conservative estimate of the memory used by a label set or field, excluding its strings.
 const ITEM_BYTES: usize = 128;
 
 /// An overview query.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Overview {
+pub enum OverviewQuery {
     /// The total number of streams, chunks, records and bytes.
     Stats(VolumeQuery),
     /// Bytes per series, largest first, with the maximum number of series.
@@ -49,7 +49,7 @@ pub enum Overview {
 
 /// The shard operation for an overview query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum OverviewWant {
+pub enum OverviewOperation {
     /// Bytes and records.
     Volume(VolumeQuery),
     /// Fields.
@@ -60,18 +60,18 @@ pub enum OverviewWant {
 
 /// One shard's partial result for an overview query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum OverviewFound {
+pub enum PartialOverview {
     /// Bytes and records.
-    Volume(FoundVolume),
+    Volume(PartialVolume),
     /// Fields, sorted by label.
-    Fields(Vec<FoundField>),
+    Fields(Vec<PartialField>),
     /// Patterns.
-    Patterns(Vec<FoundPattern>),
+    Patterns(Vec<PartialPattern>),
 }
 
 /// A detected field in a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Field {
+pub struct DetectedField {
     pub label: String,
     /// The narrowest type that fits all of its values.
     pub kind: detected::FieldKind,
@@ -85,7 +85,7 @@ pub struct Field {
 
 /// The result of an overview query, except for volume queries, which return series.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Overviewed {
+pub enum OverviewResult {
     Stats {
         /// The number of distinct label sets.
         streams: usize,
@@ -99,11 +99,11 @@ pub enum Overviewed {
     /// Sorted label names with their cardinality.
     Labels(Vec<(String, usize)>),
     /// Fields sorted by name, and the requested limit.
-    Fields(Vec<Field>, u32),
+    Fields(Vec<DetectedField>, u32),
     /// Sorted values, and the requested limit.
     Values(Vec<String>, u32),
     /// Patterns, the most frequent first.
-    Patterns(Points, Vec<patterns::Pattern>),
+    Patterns(EvalPoints, Vec<patterns::LogPattern>),
 }
 
 /// The parameters of a volume query.
@@ -141,17 +141,17 @@ pub struct FieldParameters {
 impl Query {
     /// Plans a query for the totals of the matching streams (`/index/stats`).
     pub fn stats(selector: &str, start: i64, end: i64) -> Result<Self, QueryError> {
-        let buckets = steps(start, end, Some(i64::MAX))?;
+        let buckets = time_buckets(start, end, Some(i64::MAX))?;
         let matchers = parser::parse_selector(selector)?;
-        Ok(Self::Overview(Overview::Stats(VolumeQuery { matchers, start, end, buckets, by: VolumeBy::Whole })))
+        Ok(Self::Overview(OverviewQuery::Stats(VolumeQuery { matchers, start, end, buckets, by: VolumeBy::Whole })))
     }
 
     /// Plans a query for bytes per series (`/index/volume` and `/index/volume_range`).
     pub fn volume(selector: &str, parameters: VolumeParameters<'_>) -> Result<Self, QueryError> {
         let VolumeParameters { start, end, step, ranged, limit, target, by_labels } = parameters;
-        let buckets = steps(start, end, if ranged { step } else { Some(i64::MAX) })?;
+        let buckets = time_buckets(start, end, if ranged { step } else { Some(i64::MAX) })?;
         let matchers = parser::parse_selector(selector)?;
-        let limit = bounded("limit", limit, limits::VOLUME_SERIES)?;
+        let limit = parse_limit("limit", limit, limits::VOLUME_SERIES)?;
         let listed = target.map(|names| names.split(',').map(|name| name.trim().to_owned()));
         let listed: Option<Vec<String>> = listed.map(|names| names.filter(|name| !name.is_empty()).collect());
         let required = listed.is_some();
@@ -162,159 +162,159 @@ impl Query {
         names.dedup();
         let by = if by_labels { VolumeBy::Labels(names) } else { VolumeBy::Series { names, required } };
         let query = VolumeQuery { matchers, start, end, buckets, by };
-        Ok(Self::Overview(if ranged { Overview::VolumeRange(query, limit) } else { Overview::Volume(query, limit) }))
+        Ok(Self::Overview(if ranged { OverviewQuery::VolumeRange(query, limit) } else { OverviewQuery::Volume(query, limit) }))
     }
 
     /// Plans a query for label names and their cardinality (`/detected_labels`).
     pub fn detected_labels(selectors: &[&str], start: i64, end: i64) -> Result<Self, QueryError> {
-        let streams = StreamsQuery::new(StreamsWant::Series, selectors, start, end)?;
-        Ok(Self::Overview(Overview::Labels(streams)))
+        let streams = StreamsQuery::new(StreamsResultKind::Series, selectors, start, end)?;
+        Ok(Self::Overview(OverviewQuery::Labels(streams)))
     }
 
     /// Plans a query for the fields of the newest records (`/detected_fields`), or the values of one (`/detected_field/{name}/values`).
     pub fn detected_fields(text: &str, field: Option<String>, parameters: FieldParameters) -> Result<Self, QueryError> {
         let FieldParameters { start, end, line_limit, limit } = parameters;
         let Expr::Logs(logs) = plan::parse(text)? else {
-            return Err(parameter("query", text, "a log query"));
+            return Err(invalid_parameter("query", text, "a log query"));
         };
         if end < start {
-            return Err(parameter("end", end, "a time at or after start"));
+            return Err(invalid_parameter("end", end, "a time at or after start"));
         }
-        let line_limit = bounded("line_limit", line_limit, limits::FIELD_LINES)?;
-        let limit = bounded("limit", limit, limits::FIELDS_PER_ANSWER)?;
+        let line_limit = parse_limit("line_limit", line_limit, limits::FIELD_LINES)?;
+        let limit = parse_limit("limit", limit, limits::FIELDS_PER_RESULT)?;
         let query = FieldsQuery { logs, start, end, line_limit, limit, field };
         let values = query.field.is_some();
-        Ok(Self::Overview(if values { Overview::Values(query) } else { Overview::Fields(query) }))
+        Ok(Self::Overview(if values { OverviewQuery::Values(query) } else { OverviewQuery::Fields(query) }))
     }
 
     /// Plans a query for common line patterns (`/patterns`).
     pub fn patterns(selector: &str, start: i64, end: i64, step: Option<i64>) -> Result<Self, QueryError> {
         let matchers = parser::parse_selector(selector)?;
-        let step = steps(start, end, step)?.step;
+        let step = time_buckets(start, end, step)?.step;
         // Align samples to multiples of the step, so that results for different ranges line up.
-        let buckets = steps(start.div_euclid(step).saturating_mul(step), end, Some(step))?;
-        Ok(Self::Overview(Overview::Patterns(PatternsQuery { matchers, start, end, buckets })))
+        let buckets = time_buckets(start.div_euclid(step).saturating_mul(step), end, Some(step))?;
+        Ok(Self::Overview(OverviewQuery::Patterns(PatternsQuery { matchers, start, end, buckets })))
     }
 }
 
 /// Returns the requested value or the default. Fails if the value is 0 or above the maximum.
-fn bounded(name: &str, asked: Option<u64>, (default, most): (usize, usize)) -> Result<u32, QueryError> {
-    let number = asked.map_or(Some(default), |asked| usize::try_from(asked).ok());
+fn parse_limit(name: &str, request: Option<u64>, (default, most): (usize, usize)) -> Result<u32, QueryError> {
+    let number = request.map_or(Some(default), |request| usize::try_from(request).ok());
     let fits = number.filter(|number| (1..=most).contains(number)).and_then(|number| u32::try_from(number).ok());
-    fits.ok_or_else(|| parameter(name, asked.unwrap_or_default(), &format!("a number from 1 to {most}")))
+    fits.ok_or_else(|| invalid_parameter(name, request.unwrap_or_default(), &format!("a number from 1 to {most}")))
 }
 
-impl Overview {
+impl OverviewQuery {
     /// Returns the operations to send to every shard.
-    pub(super) fn wants(&self) -> Vec<Want> {
+    pub(super) fn shard_operations(&self) -> Vec<ShardOperation> {
         let want = match self {
             Self::Stats(query) | Self::Volume(query, _) | Self::VolumeRange(query, _) => {
-                OverviewWant::Volume(query.clone())
+                OverviewOperation::Volume(query.clone())
             }
-            Self::Labels(query) => return vec![Want::Streams(query.clone())],
-            Self::Fields(query) | Self::Values(query) => OverviewWant::Fields(query.clone()),
-            Self::Patterns(query) => OverviewWant::Patterns(query.clone()),
+            Self::Labels(query) => return vec![ShardOperation::Streams(query.clone())],
+            Self::Fields(query) | Self::Values(query) => OverviewOperation::Fields(query.clone()),
+            Self::Patterns(query) => OverviewOperation::Patterns(query.clone()),
         };
-        vec![Want::Overview(want)]
+        vec![ShardOperation::Overview(want)]
     }
 }
 
-impl OverviewWant {
+impl OverviewOperation {
     /// Returns true if the time buckets are valid. Requests from other nodes must be checked.
-    pub(super) fn is_sound(&self) -> bool {
+    pub(super) fn is_valid(&self) -> bool {
         match self {
-            Self::Volume(query) => query.buckets.are_sound(),
+            Self::Volume(query) => query.buckets.is_valid(),
             Self::Fields(_) => true,
-            Self::Patterns(query) => query.buckets.are_sound(),
+            Self::Patterns(query) => query.buckets.is_valid(),
         }
     }
 }
 
 #[derive(Debug)]
-enum Gathered {
-    Volume(Volume),
+enum OverviewState {
+    Volume(VolumeAccumulator),
     Labels(BTreeMap<String, BTreeSet<String>>),
     Fields(FieldSet),
-    Patterns(Miner),
+    Patterns(PatternMiner),
 }
 
 /// Merges the partial results of an overview query.
 #[derive(Debug)]
-pub(super) struct Overseen {
-    overview: Overview,
-    parts: Gathered,
+pub(super) struct OverviewMerger {
+    overview: OverviewQuery,
+    parts: OverviewState,
     bytes: usize,
 }
 
-impl Overseen {
-    pub(super) fn new(overview: &Overview) -> Self {
+impl OverviewMerger {
+    pub(super) fn new(overview: &OverviewQuery) -> Self {
         let parts = match overview {
-            Overview::Stats(_) | Overview::Volume(..) | Overview::VolumeRange(..) => {
-                Gathered::Volume(Volume::default())
+            OverviewQuery::Stats(_) | OverviewQuery::Volume(..) | OverviewQuery::VolumeRange(..) => {
+                OverviewState::Volume(VolumeAccumulator::default())
             }
-            Overview::Labels(_) => Gathered::Labels(BTreeMap::new()),
-            Overview::Fields(query) | Overview::Values(query) => Gathered::Fields(FieldSet::new(query)),
-            Overview::Patterns(query) => Gathered::Patterns(Miner::new(query.buckets)),
+            OverviewQuery::Labels(_) => OverviewState::Labels(BTreeMap::new()),
+            OverviewQuery::Fields(query) | OverviewQuery::Values(query) => OverviewState::Fields(FieldSet::new(query)),
+            OverviewQuery::Patterns(query) => OverviewState::Patterns(PatternMiner::new(query.buckets)),
         };
         Self { overview: overview.clone(), parts, bytes: 0 }
     }
 
     /// Adds a shard's partial result. Returns the total memory used in bytes, or `None` if the result has the wrong type.
-    pub(super) fn add(&mut self, found: Found) -> Option<usize> {
+    pub(super) fn add(&mut self, found: PartialData) -> Option<usize> {
         match (&mut self.parts, found) {
-            (Gathered::Volume(held), Found::Overview(OverviewFound::Volume(found))) => held.absorb(found),
-            (Gathered::Fields(held), Found::Overview(OverviewFound::Fields(found))) => held.absorb(found),
-            (Gathered::Patterns(held), Found::Overview(OverviewFound::Patterns(found))) => {
-                found.into_iter().for_each(|pattern| held.absorb(pattern));
+            (OverviewState::Volume(held), PartialData::Overview(PartialOverview::Volume(found))) => held.merge(found),
+            (OverviewState::Fields(held), PartialData::Overview(PartialOverview::Fields(found))) => held.merge(found),
+            (OverviewState::Patterns(held), PartialData::Overview(PartialOverview::Patterns(found))) => {
+                found.into_iter().for_each(|pattern| held.merge(pattern));
             }
-            (Gathered::Labels(held), Found::Series(found)) => {
+            (OverviewState::Labels(held), PartialData::Series(found)) => {
                 for (name, value) in found.into_iter().flatten() {
                     self.bytes += name.len() + value.len() + ITEM_BYTES;
                     held.entry(name).or_default().insert(value);
                 }
             }
-            (Gathered::Volume(_) | Gathered::Labels(_) | Gathered::Fields(_) | Gathered::Patterns(_), _) => {
+            (OverviewState::Volume(_) | OverviewState::Labels(_) | OverviewState::Fields(_) | OverviewState::Patterns(_), _) => {
                 return None;
             }
         }
         Some(match &self.parts {
-            Gathered::Volume(held) => held.bytes(),
-            Gathered::Labels(_) => self.bytes,
-            Gathered::Fields(held) => held.bytes(),
-            Gathered::Patterns(held) => held.bytes(),
+            OverviewState::Volume(held) => held.bytes(),
+            OverviewState::Labels(_) => self.bytes,
+            OverviewState::Fields(held) => held.bytes(),
+            OverviewState::Patterns(held) => held.bytes(),
         })
     }
 
-    pub(super) fn finish(self) -> Outcome {
-        let overviewed = match (self.parts, self.overview) {
-            (Gathered::Volume(volume), Overview::Stats(_)) => volume.stats(),
-            (Gathered::Volume(volume), Overview::VolumeRange(query, limit)) => {
-                return Outcome::Matrix(query.buckets, volume.series(limit as usize, query.by.is_names()));
+    pub(super) fn finish(self) -> ResultData {
+        let result = match (self.parts, self.overview) {
+            (OverviewState::Volume(volume), OverviewQuery::Stats(_)) => volume.stats(),
+            (OverviewState::Volume(volume), OverviewQuery::VolumeRange(query, limit)) => {
+                return ResultData::Matrix(query.buckets, volume.series(limit as usize, query.by.is_names()));
             }
-            (Gathered::Volume(volume), Overview::Volume(query, limit)) => {
+            (OverviewState::Volume(volume), OverviewQuery::Volume(query, limit)) => {
                 let value = |Series { labels, points }| (labels, points.iter().map(|(_, value)| value).sum());
                 let series = volume.series(limit as usize, query.by.is_names());
-                return Outcome::Vector(query.end, series.into_iter().map(value).collect());
+                return ResultData::Vector(query.end, series.into_iter().map(value).collect());
             }
-            (Gathered::Labels(labels), _) => {
-                Overviewed::Labels(labels.into_iter().map(|(name, values)| (name, values.len())).collect())
+            (OverviewState::Labels(labels), _) => {
+                OverviewResult::Labels(labels.into_iter().map(|(name, values)| (name, values.len())).collect())
             }
-            (Gathered::Fields(fields), Overview::Values(query)) => Overviewed::Values(fields.values(), query.limit),
-            (Gathered::Fields(fields), _) => {
+            (OverviewState::Fields(fields), OverviewQuery::Values(query)) => OverviewResult::Values(fields.values(), query.limit),
+            (OverviewState::Fields(fields), _) => {
                 let limit = fields.limit();
-                Overviewed::Fields(fields.fields(), limit)
+                OverviewResult::Fields(fields.fields(), limit)
             }
-            (Gathered::Patterns(miner), _) => {
+            (OverviewState::Patterns(miner), _) => {
                 let buckets = miner.buckets();
-                Overviewed::Patterns(buckets, miner.patterns())
+                OverviewResult::Patterns(buckets, miner.patterns())
             }
-            (Gathered::Volume(_), _) => unreachable!("volume is merged only for stats and volume queries"),
+            (OverviewState::Volume(_), _) => unreachable!("volume is merged only for stats and volume queries"),
         };
-        Outcome::Overview(overviewed)
+        ResultData::Overview(result)
     }
 }
 
-impl Field {
+impl DetectedField {
     fn json(&self) -> Value {
         let parsers = if self.parsers.is_empty() { Value::Null } else { json!(self.parsers) };
         let mut field = json!({
@@ -330,7 +330,7 @@ impl Field {
     }
 }
 
-impl Overviewed {
+impl OverviewResult {
     /// Returns the response body. Only patterns use Loki's `status` and `data` envelope.
     pub(super) fn json(&self) -> Value {
         match self {
@@ -343,15 +343,15 @@ impl Overviewed {
                 json!({ "detectedLabels": labels.iter().map(label).collect::<Value>() })
             }
             Self::Fields(fields, limit) => {
-                json!({ "fields": fields.iter().map(Field::json).collect::<Value>(), "limit": limit })
+                json!({ "fields": fields.iter().map(DetectedField::json).collect::<Value>(), "limit": limit })
             }
             Self::Values(values, limit) => json!({ "values": values, "limit": limit }),
             Self::Patterns(buckets, patterns) => {
-                let samples = |pattern: &patterns::Pattern| {
+                let samples = |pattern: &patterns::LogPattern| {
                     let second = |bucket| buckets.at(bucket).div_euclid(1_000_000_000);
                     pattern.samples.iter().map(|(bucket, count)| json!([second(*bucket), count])).collect::<Value>()
                 };
-                let shown = |pattern: &patterns::Pattern| {
+                let shown = |pattern: &patterns::LogPattern| {
                     let samples = samples(pattern);
                     json!({ "pattern": pattern.text, "level": pattern.level, "samples": samples })
                 };
@@ -365,7 +365,7 @@ fn labels(pairs: Pairs) -> Labels {
     Labels::new(pairs)
 }
 
-fn parameter(name: &str, value: impl ToString, expected: &str) -> QueryError {
+fn invalid_parameter(name: &str, value: impl ToString, expected: &str) -> QueryError {
     QueryError::Parameter { name: name.to_owned(), value: value.to_string(), expected: expected.to_owned() }
 }
 
@@ -373,18 +373,18 @@ fn parameter(name: &str, value: impl ToString, expected: &str) -> QueryError {
 ///
 /// # Errors
 /// `QueryError::TooManyPoints` if there are too many buckets. `QueryError::Parameter` if the range or step is invalid.
-fn steps(start: i64, end: i64, step: Option<i64>) -> Result<Points, QueryError> {
+fn time_buckets(start: i64, end: i64, step: Option<i64>) -> Result<EvalPoints, QueryError> {
     let range = end.checked_sub(start).filter(|range| *range >= 0);
-    let range = range.ok_or_else(|| parameter("end", end, "a time at or after start"))?;
+    let range = range.ok_or_else(|| invalid_parameter("end", end, "a time at or after start"))?;
     let step = step.unwrap_or_else(|| plan::default_step(range));
     if step <= 0 {
-        return Err(parameter("step", step, "a positive duration"));
+        return Err(invalid_parameter("step", step, "a positive duration"));
     }
     let count = (range / step + i64::from(range % step != 0)).max(1);
     let max = limits::POINTS_MAX;
     let fits = u32::try_from(count).ok().filter(|count| *count as usize <= max);
     let count = fits.ok_or(QueryError::TooManyPoints { points: count.cast_unsigned(), max })?;
-    Ok(Points { start, step, count })
+    Ok(EvalPoints { start, step, count })
 }
 
 #[cfg(test)]
@@ -395,7 +395,7 @@ mod tests {
 
     fn volume(parameters: VolumeParameters<'_>) -> Result<VolumeQuery, QueryError> {
         match Query::volume(r#"{app="a", env!="x"}"#, parameters)? {
-            Query::Overview(Overview::Volume(query, _) | Overview::VolumeRange(query, _)) => Ok(query),
+            Query::Overview(OverviewQuery::Volume(query, _) | OverviewQuery::VolumeRange(query, _)) => Ok(query),
             Query::Overview(_) | Query::Logs(_) | Query::Metric(_) | Query::Streams(_) => {
                 panic!("expected a volume query")
             }
@@ -404,15 +404,15 @@ mod tests {
 
     #[test]
     fn buckets_cover_the_range_and_are_limited_in_number() {
-        assert_eq!(steps(5, 25, Some(10)).unwrap(), Points { start: 5, step: 10, count: 2 });
-        assert_eq!(steps(5, 26, Some(10)).unwrap().count, 3);
-        assert_eq!(steps(5, 5, Some(10)).unwrap().count, 1);
-        assert_eq!(steps(0, 3_600 * SECOND, None).unwrap().step, 14 * SECOND);
-        assert!(matches!(steps(0, 3_600 * SECOND, Some(SECOND / 10)), Err(QueryError::TooManyPoints { .. })));
+        assert_eq!(time_buckets(5, 25, Some(10)).unwrap(), EvalPoints { start: 5, step: 10, count: 2 });
+        assert_eq!(time_buckets(5, 26, Some(10)).unwrap().count, 3);
+        assert_eq!(time_buckets(5, 5, Some(10)).unwrap().count, 1);
+        assert_eq!(time_buckets(0, 3_600 * SECOND, None).unwrap().step, 14 * SECOND);
+        assert!(matches!(time_buckets(0, 3_600 * SECOND, Some(SECOND / 10)), Err(QueryError::TooManyPoints { .. })));
         for (start, end, step) in [(1, 0, None), (i64::MIN, i64::MAX, None), (0, 1, Some(0)), (0, 1, Some(-1))] {
-            assert!(steps(start, end, step).is_err(), "{start} {end} {step:?}");
+            assert!(time_buckets(start, end, step).is_err(), "{start} {end} {step:?}");
         }
-        assert_eq!(steps(0, i64::MAX, Some(i64::MAX)).unwrap().count, 1);
+        assert_eq!(time_buckets(0, i64::MAX, Some(i64::MAX)).unwrap().count, 1);
     }
 
     #[test]
@@ -436,8 +436,8 @@ mod tests {
     #[test]
     fn pattern_samples_are_aligned_to_the_step() {
         let query = Query::patterns(r#"{app="a"}"#, 25 * SECOND, 61 * SECOND, Some(10 * SECOND)).unwrap();
-        let Query::Overview(Overview::Patterns(query)) = query else { panic!("expected a patterns query") };
-        assert_eq!(query.buckets, Points { start: 20 * SECOND, step: 10 * SECOND, count: 5 });
+        let Query::Overview(OverviewQuery::Patterns(query)) = query else { panic!("expected a patterns query") };
+        assert_eq!(query.buckets, EvalPoints { start: 20 * SECOND, step: 10 * SECOND, count: 5 });
     }
 
     #[test]
@@ -446,7 +446,7 @@ mod tests {
         let query = Query::stats(r#"{app="a"}"#, 0, 10).unwrap();
         let mut request = query.requests("t").remove(0);
         assert_eq!(ShardRequest::decode(&request.encode()).unwrap(), request);
-        let Want::Overview(OverviewWant::Volume(volume)) = &mut request.want else {
+        let ShardOperation::Overview(OverviewOperation::Volume(volume)) = &mut request.want else {
             panic!("expected a volume request")
         };
         volume.buckets.step = 0;

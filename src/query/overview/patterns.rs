@@ -15,21 +15,21 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ops::Range;
 
-use millpond_base::limits::{PATTERN_LINE_BYTES_MAX, PATTERN_WORDS_MAX, PATTERNS_HELD_MAX, PATTERNS_PER_ANSWER};
+use millpond_base::limits::{PATTERN_LINE_BYTES_MAX, PATTERN_WORDS_MAX, PATTERNS_HELD_MAX, PATTERNS_PER_RESULT};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::ast::Matcher;
-use crate::plan::Points;
+use crate::plan::EvalPoints;
 
 /// The placeholder for a variable.
 const ANY: &str = "<_>";
 /// A word with at least this many digits is treated as a timestamp or id, and its value is never shown.
 const ID_DIGITS: usize = 8;
 /// Longer words are always shown as a placeholder.
-const HELD_BYTES_MAX: usize = 64;
+const SHOWN_WORD_BYTES_MAX: usize = 64;
 /// Patterns are merged if at least this many words in ten agree.
-const ALIKE_IN_TEN: usize = 7;
+const SIMILAR_WORDS_IN_TEN: usize = 7;
 /// The maximum number of frequent patterns that a pattern is compared with. This keeps merging fast for any input.
 const COMPARED_MAX: usize = 64;
 /// Conservative estimates of the memory used by a pattern, excluding its strings, and by one sample.
@@ -43,12 +43,12 @@ pub struct PatternsQuery {
     pub start: i64,
     pub end: i64,
     /// The time buckets of the samples.
-    pub buckets: Points,
+    pub buckets: EvalPoints,
 }
 
 /// One word of a pattern.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Word {
+pub enum PatternWord {
     /// A word that all lines of the pattern have in common.
     Fixed(String),
     /// A variable that has had only one value so far.
@@ -59,20 +59,20 @@ pub enum Word {
 
 /// A pattern found by one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FoundPattern {
+pub struct PartialPattern {
     /// The `detected_level` of its records, or empty if they have none.
     pub level: String,
     /// The separator text before each word and after the last.
     pub gaps: Vec<String>,
     /// Has one element fewer than `gaps`.
-    pub words: Vec<Word>,
+    pub words: Vec<PatternWord>,
     /// Bucket indexes and record counts, in ascending order.
     pub samples: Vec<(u32, u64)>,
 }
 
 /// A pattern in a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pattern {
+pub struct LogPattern {
     /// The pattern in the syntax of the `|>` filter.
     pub text: String,
     /// The `detected_level` of its records.
@@ -83,14 +83,14 @@ pub struct Pattern {
 
 /// The byte range and kind of a word in a line.
 #[derive(Clone, Copy, Debug)]
-struct Span {
+struct WordSpan {
     start: usize,
     end: usize,
-    kind: Kind,
+    kind: WordKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum WordKind {
     Fixed,
     /// A variable whose value may be shown.
     Short,
@@ -98,7 +98,7 @@ enum Kind {
 }
 
 /// A lookup table of the bytes that separate words.
-static CUTS: [bool; 256] = {
+static SEPARATORS: [bool; 256] = {
     let (mut cuts, bytes, mut at) = ([false; 256], b" \t\n\r\x0c=,;|\"'`()[]{}\\", 0);
     while at < bytes.len() {
         cuts[bytes[at] as usize] = true;
@@ -108,24 +108,24 @@ static CUTS: [bool; 256] = {
 };
 
 fn cuts(byte: u8) -> bool {
-    CUTS[usize::from(byte)]
+    SEPARATORS[usize::from(byte)]
 }
 
 /// Returns true if the byte at `at` is a separator.
-fn is_cut(line: &[u8], at: usize) -> bool {
+fn is_separator_at(line: &[u8], at: usize) -> bool {
     let beside = |at: Option<usize>| at.and_then(|at| line.get(at)).is_some_and(|byte| cuts(*byte));
     cuts(line[at]) || (line[at] == b':' && (beside(at.checked_sub(1)) || beside(at.checked_add(1))))
 }
 
-fn kind(word: &[u8]) -> Kind {
+fn kind(word: &[u8]) -> WordKind {
     let digits = word.iter().filter(|byte| byte.is_ascii_digit()).count();
     // `<name>` is pattern syntax, so a word that contains `<` cannot be a literal.
-    if digits >= ID_DIGITS || word.contains(&b'<') || word.len() > HELD_BYTES_MAX {
-        Kind::Any
+    if digits >= ID_DIGITS || word.contains(&b'<') || word.len() > SHOWN_WORD_BYTES_MAX {
+        WordKind::Any
     } else if digits > 0 {
-        Kind::Short
+        WordKind::Short
     } else {
-        Kind::Fixed
+        WordKind::Fixed
     }
 }
 
@@ -134,7 +134,7 @@ fn length(line: &[u8], from: usize) -> usize {
     let mut at = from;
     loop {
         at += line[at..].iter().take_while(|byte| !cuts(**byte) && **byte != b':').count();
-        if at == line.len() || is_cut(line, at) {
+        if at == line.len() || is_separator_at(line, at) {
             return at - from;
         }
         at += 1;
@@ -142,20 +142,20 @@ fn length(line: &[u8], from: usize) -> usize {
 }
 
 /// Splits a line into words. Everything past the word or length limit becomes one variable.
-fn cut(line: &str, words: &mut Vec<Span>) {
+fn split_words(line: &str, words: &mut Vec<WordSpan>) {
     words.clear();
     let bytes = line.as_bytes();
     let mut at = 0;
     while at < bytes.len() {
-        if is_cut(bytes, at) {
+        if is_separator_at(bytes, at) {
             at += 1;
             continue;
         }
         let length = length(bytes, at);
         if words.len() + 1 >= PATTERN_WORDS_MAX || at + length > PATTERN_LINE_BYTES_MAX {
-            return words.push(Span { start: at, end: bytes.len(), kind: Kind::Any });
+            return words.push(WordSpan { start: at, end: bytes.len(), kind: WordKind::Any });
         }
-        words.push(Span { start: at, end: at + length, kind: kind(&bytes[at..at + length]) });
+        words.push(WordSpan { start: at, end: at + length, kind: kind(&bytes[at..at + length]) });
         at += length;
     }
 }
@@ -165,12 +165,12 @@ const VARIABLE: u8 = 0xfd;
 const END: u8 = 0xff;
 
 /// Hashes the level and the line without its variables. `text` is a scratch buffer.
-fn key_of(text: &mut Vec<u8>, level: &str, line: &str, spans: &[Span]) -> u128 {
+fn key_of(text: &mut Vec<u8>, level: &str, line: &str, spans: &[WordSpan]) -> u128 {
     text.clear();
     text.extend_from_slice(level.as_bytes());
     text.push(END);
     let mut from = 0;
-    for span in spans.iter().filter(|span| span.kind != Kind::Fixed) {
+    for span in spans.iter().filter(|span| span.kind != WordKind::Fixed) {
         text.extend_from_slice(&line.as_bytes()[from..span.start]);
         text.push(VARIABLE);
         from = span.end;
@@ -191,15 +191,15 @@ fn shape_of<'a>(text: &mut Vec<u8>, level: &str, gaps: impl Iterator<Item = &'a 
 }
 
 #[derive(Clone, Debug)]
-struct Cluster {
+struct PatternCluster {
     level: String,
     gaps: Vec<String>,
-    words: Vec<Word>,
+    words: Vec<PatternWord>,
     samples: BTreeMap<u32, u64>,
     count: u64,
 }
 
-impl Word {
+impl PatternWord {
     fn fixed(&self) -> Option<&str> {
         match self {
             Self::Fixed(text) => Some(text),
@@ -215,7 +215,7 @@ impl Word {
     }
 }
 
-impl Cluster {
+impl PatternCluster {
     fn key(&self) -> u128 {
         let mut text = [self.level.as_bytes(), &[END]].concat();
         let words = self.words.iter().map(|word| word.fixed().map_or(&[VARIABLE][..], str::as_bytes));
@@ -228,14 +228,14 @@ impl Cluster {
 
     fn bytes(&self) -> usize {
         let gaps: usize = self.gaps.iter().map(|gap| gap.len() + 32).sum();
-        PATTERN_BYTES + gaps + self.words.iter().map(Word::bytes).sum::<usize>() + self.samples.len() * SAMPLE_BYTES
+        PATTERN_BYTES + gaps + self.words.iter().map(PatternWord::bytes).sum::<usize>() + self.samples.len() * SAMPLE_BYTES
     }
 
     /// Merges a pattern that has the same separators. Words that differ become variables.
     fn merge(&mut self, other: Self) {
         for (word, other) in self.words.iter_mut().zip(&other.words) {
             if word != other {
-                *word = Word::Any;
+                *word = PatternWord::Any;
             }
         }
         self.count = self.count.saturating_add(other.count);
@@ -246,33 +246,33 @@ impl Cluster {
     }
 
     /// Generalizes the pattern to cover `line`, without counting it. Words that differ become variables.
-    fn take_words<'a, E>(
+    fn generalize<'a, E>(
         &mut self,
         line: &str,
-        spans: &[Span],
+        spans: &[WordSpan],
         same: impl Fn(Range<usize>) -> Result<Option<Cow<'a, str>>, E>,
     ) -> Result<(), E> {
         for (word, span) in self.words.iter_mut().zip(spans) {
-            let place = span.start..span.end;
+            let range = span.start..span.end;
             let stays = match word {
-                Word::Fixed(text) => span.kind == Kind::Fixed && *text == line[place],
-                Word::Held(held) => span.kind == Kind::Short && same(place)?.is_some_and(|value| value == *held),
-                Word::Any => continue,
+                PatternWord::Fixed(text) => span.kind == WordKind::Fixed && *text == line[range],
+                PatternWord::Held(held) => span.kind == WordKind::Short && same(range)?.is_some_and(|value| value == *held),
+                PatternWord::Any => continue,
             };
             if !stays {
-                *word = Word::Any;
+                *word = PatternWord::Any;
             }
         }
         Ok(())
     }
 
     /// Returns true if `other` is similar enough to merge: at least one fixed word is shared, and few differ.
-    fn is_like<'a>(&self, other: impl Iterator<Item = Option<&'a str>>) -> bool {
+    fn is_similar<'a>(&self, other: impl Iterator<Item = Option<&'a str>>) -> bool {
         let (mut is_shared, mut differ) = (false, 0);
-        for (word, other) in self.words.iter().map(Word::fixed).zip(other) {
+        for (word, other) in self.words.iter().map(PatternWord::fixed).zip(other) {
             is_shared |= word.is_some() && word == other;
             differ += usize::from(word.is_some() && word != other);
-            if differ * 10 > self.words.len() * (10 - ALIKE_IN_TEN) {
+            if differ * 10 > self.words.len() * (10 - SIMILAR_WORDS_IN_TEN) {
                 return false;
             }
         }
@@ -284,8 +284,8 @@ impl Cluster {
         for (at, gap) in self.gaps.iter().enumerate() {
             text.push_str(gap);
             match self.words.get(at) {
-                Some(Word::Fixed(word) | Word::Held(word)) => text.push_str(word),
-                Some(Word::Any) => text.push_str(ANY),
+                Some(PatternWord::Fixed(word) | PatternWord::Held(word)) => text.push_str(word),
+                Some(PatternWord::Any) => text.push_str(ANY),
                 None => {}
             }
         }
@@ -295,30 +295,30 @@ impl Cluster {
 
 /// Accumulates patterns and their counts from lines or from partial results.
 #[derive(Debug)]
-pub struct Miner {
-    buckets: Points,
-    clusters: BTreeMap<u128, Cluster>,
+pub struct PatternMiner {
+    buckets: EvalPoints,
+    clusters: BTreeMap<u128, PatternCluster>,
     /// The patterns that survived the last pruning, by shape, most frequent first. A line similar to one of them is counted under it
     /// directly.
-    stayed: BTreeMap<u128, Vec<u128>>,
+    frequent_by_shape: BTreeMap<u128, Vec<u128>>,
     bytes: usize,
-    buffers: Box<Buffers>,
+    buffers: Box<MinerBuffers>,
 }
 
 /// Scratch buffers, reused for each line.
 #[derive(Debug, Default)]
-struct Buffers {
-    spans: Vec<Span>,
+struct MinerBuffers {
+    spans: Vec<WordSpan>,
     text: Vec<u8>,
 }
 
-impl Miner {
-    pub fn new(buckets: Points) -> Self {
-        let (clusters, stayed) = (BTreeMap::new(), BTreeMap::new());
-        Self { buckets, clusters, stayed, bytes: 0, buffers: Box::default() }
+impl PatternMiner {
+    pub fn new(buckets: EvalPoints) -> Self {
+        let (clusters, frequent_by_shape) = (BTreeMap::new(), BTreeMap::new());
+        Self { buckets, clusters, frequent_by_shape, bytes: 0, buffers: Box::default() }
     }
 
-    pub fn buckets(&self) -> Points {
+    pub fn buckets(&self) -> EvalPoints {
         self.buckets
     }
 
@@ -336,15 +336,15 @@ impl Miner {
     /// Counts one line. A line without words has no pattern.
     pub fn count(&mut self, level: &str, line: &str, time: i64) {
         let bucket = self.bucket(time);
-        let same = |place: Range<usize>| Ok::<_, Infallible>(Some(Cow::Borrowed(&line[place])));
-        let Ok(()) = self.count_alike(level, line, &[(bucket, 1)], same);
+        let same = |range: Range<usize>| Ok::<_, Infallible>(Some(Cow::Borrowed(&line[range])));
+        let Ok(()) = self.count_template(level, line, &[(bucket, 1)], same);
     }
 
     /// Counts a group of lines that differ only in words containing a digit.
     ///
     /// `line` is their template, with a digit in place of each varying word. `samples` gives the number of lines per bucket. `same` returns
     /// the text at a range of the template if it is the same in all lines. Its errors are passed on.
-    pub fn count_alike<'a, E>(
+    pub fn count_template<'a, E>(
         &mut self,
         level: &str,
         line: &str,
@@ -352,7 +352,7 @@ impl Miner {
         same: impl Fn(Range<usize>) -> Result<Option<Cow<'a, str>>, E>,
     ) -> Result<(), E> {
         let mut spans = std::mem::take(&mut self.buffers.spans);
-        cut(line, &mut spans);
+        split_words(line, &mut spans);
         let counted = if spans.is_empty() { Ok(()) } else { self.count_words(level, line, &spans, samples, same) };
         self.buffers.spans = spans;
         counted
@@ -362,79 +362,79 @@ impl Miner {
         &mut self,
         level: &str,
         line: &str,
-        spans: &[Span],
+        spans: &[WordSpan],
         samples: &[(u32, u64)],
         same: impl Fn(Range<usize>) -> Result<Option<Cow<'a, str>>, E>,
     ) -> Result<(), E> {
         let ends = std::iter::once(0).chain(spans.iter().map(|span| span.end));
         let starts = spans.iter().map(|span| span.start).chain([line.len()]);
         let gaps = ends.zip(starts).map(|(from, to)| &line[from..to]);
-        let word = |span: &Span| (span.kind == Kind::Fixed).then(|| &line[span.start..span.end]);
+        let word = |span: &WordSpan| (span.kind == WordKind::Fixed).then(|| &line[span.start..span.end]);
         let plain = || spans.iter().map(word);
         let mut found = key_of(&mut self.buffers.text, level, line, spans);
-        if !self.clusters.contains_key(&found) && !self.stayed.is_empty() {
-            let alike = self.stayed.get(&shape_of(&mut self.buffers.text, level, gaps.clone()));
-            let is_like = |key: &&u128| self.clusters.get(key).is_some_and(|cluster| cluster.is_like(plain()));
-            found = alike.into_iter().flatten().find(is_like).copied().unwrap_or(found);
+        if !self.clusters.contains_key(&found) && !self.frequent_by_shape.is_empty() {
+            let alike = self.frequent_by_shape.get(&shape_of(&mut self.buffers.text, level, gaps.clone()));
+            let is_similar = |key: &&u128| self.clusters.get(key).is_some_and(|cluster| cluster.is_similar(plain()));
+            found = alike.into_iter().flatten().find(is_similar).copied().unwrap_or(found);
         }
         let count = samples.iter().map(|(_, count)| count).sum::<u64>();
         if let Some(cluster) = self.clusters.get_mut(&found) {
-            cluster.take_words(line, spans, same)?;
+            cluster.generalize(line, spans, same)?;
             cluster.count += count;
             let before = cluster.samples.len();
             samples.iter().for_each(|(bucket, count)| *cluster.samples.entry(*bucket).or_default() += count);
             self.bytes += (cluster.samples.len() - before) * SAMPLE_BYTES;
             return Ok(());
         }
-        let word = |span: &Span| {
+        let word = |span: &WordSpan| {
             Ok(match span.kind {
-                Kind::Fixed => Word::Fixed(line[span.start..span.end].to_owned()),
-                Kind::Short => match same(span.start..span.end)? {
-                    Some(value) if kind(value.as_bytes()) == Kind::Short => Word::Held(value.into_owned()),
-                    Some(_) | None => Word::Any,
+                WordKind::Fixed => PatternWord::Fixed(line[span.start..span.end].to_owned()),
+                WordKind::Short => match same(span.start..span.end)? {
+                    Some(value) if kind(value.as_bytes()) == WordKind::Short => PatternWord::Held(value.into_owned()),
+                    Some(_) | None => PatternWord::Any,
                 },
-                Kind::Any => Word::Any,
+                WordKind::Any => PatternWord::Any,
             })
         };
         let words = spans.iter().map(word).collect::<Result<_, E>>()?;
         let (level, gaps) = (level.to_owned(), gaps.map(str::to_owned).collect());
         let mut steps = BTreeMap::new();
         samples.iter().for_each(|(bucket, count)| *steps.entry(*bucket).or_default() += count);
-        self.insert(found, Cluster { level, gaps, words, samples: steps, count });
+        self.insert(found, PatternCluster { level, gaps, words, samples: steps, count });
         Ok(())
     }
 
     /// Merges a shard's pattern. Malformed patterns are ignored.
-    pub fn absorb(&mut self, found: FoundPattern) {
-        let FoundPattern { level, gaps, words, samples } = found;
+    pub fn merge(&mut self, found: PartialPattern) {
+        let PartialPattern { level, gaps, words, samples } = found;
         if gaps.len() != words.len() + 1 || words.is_empty() {
             return;
         }
         let count = samples.iter().fold(0_u64, |sum, (_, count)| sum.saturating_add(*count));
         let samples = samples.into_iter().filter(|(bucket, _)| *bucket < self.buckets.count).collect();
-        let cluster = Cluster { level, gaps, words, samples, count };
+        let cluster = PatternCluster { level, gaps, words, samples, count };
         self.insert(cluster.key(), cluster);
     }
 
-    fn insert(&mut self, key: u128, cluster: Cluster) {
+    fn insert(&mut self, key: u128, cluster: PatternCluster) {
         self.bytes += cluster.bytes();
         match self.clusters.get_mut(&key) {
             Some(held) => held.merge(cluster),
             None => drop(self.clusters.insert(key, cluster)),
         }
         if self.clusters.len() > PATTERNS_HELD_MAX {
-            self.make_room();
+            self.prune();
         }
     }
 
-    fn make_room(&mut self) {
-        let mut clusters = self.merged();
+    fn prune(&mut self) {
+        let mut clusters = self.take_merged();
         clusters.truncate(PATTERNS_HELD_MAX / 2);
-        self.bytes = clusters.iter().map(Cluster::bytes).sum();
-        self.stayed.clear();
+        self.bytes = clusters.iter().map(PatternCluster::bytes).sum();
+        self.frequent_by_shape.clear();
         for cluster in clusters {
             let (found, gaps) = (cluster.key(), cluster.gaps.iter().map(String::as_str));
-            let alike = self.stayed.entry(shape_of(&mut self.buffers.text, &cluster.level, gaps)).or_default();
+            let alike = self.frequent_by_shape.entry(shape_of(&mut self.buffers.text, &cluster.level, gaps)).or_default();
             if alike.len() < COMPARED_MAX {
                 alike.push(found);
             }
@@ -443,23 +443,23 @@ impl Miner {
     }
 
     /// Merges similar patterns and returns them sorted by descending count, then by text.
-    fn merged(&mut self) -> Vec<Cluster> {
-        let mut alike: BTreeMap<(String, Vec<String>), Vec<Cluster>> = BTreeMap::new();
+    fn take_merged(&mut self) -> Vec<PatternCluster> {
+        let mut alike: BTreeMap<(String, Vec<String>), Vec<PatternCluster>> = BTreeMap::new();
         for cluster in std::mem::take(&mut self.clusters).into_values() {
             alike.entry((cluster.level.clone(), cluster.gaps.clone())).or_default().push(cluster);
         }
-        let frequent = |clusters: &mut Vec<Cluster>| {
+        let frequent = |clusters: &mut Vec<PatternCluster>| {
             clusters.sort_by_cached_key(|cluster| (u64::MAX - cluster.count, cluster.level.clone(), cluster.text()));
         };
         let mut all = Vec::new();
         for mut clusters in alike.into_values() {
             frequent(&mut clusters);
-            let mut kept: Vec<Cluster> = Vec::new();
+            let mut kept: Vec<PatternCluster> = Vec::new();
             for cluster in clusters {
                 match kept
                     .iter_mut()
                     .take(COMPARED_MAX)
-                    .find(|kept| kept.is_like(cluster.words.iter().map(Word::fixed)))
+                    .find(|kept| kept.is_similar(cluster.words.iter().map(PatternWord::fixed)))
                 {
                     Some(kept) => kept.merge(cluster),
                     None => kept.push(cluster),
@@ -472,22 +472,22 @@ impl Miner {
     }
 
     /// Returns the partial result.
-    pub fn found(mut self) -> Vec<FoundPattern> {
-        let found = |cluster: Cluster| {
-            let Cluster { level, gaps, words, samples, .. } = cluster;
-            FoundPattern { level, gaps, words, samples: samples.into_iter().collect() }
+    pub fn into_partial(mut self) -> Vec<PartialPattern> {
+        let found = |cluster: PatternCluster| {
+            let PatternCluster { level, gaps, words, samples, .. } = cluster;
+            PartialPattern { level, gaps, words, samples: samples.into_iter().collect() }
         };
-        self.merged().into_iter().map(found).collect()
+        self.take_merged().into_iter().map(found).collect()
     }
 
     /// Returns the most frequent patterns.
-    pub fn patterns(mut self) -> Vec<Pattern> {
-        let shown = |cluster: Cluster| Pattern {
+    pub fn patterns(mut self) -> Vec<LogPattern> {
+        let shown = |cluster: PatternCluster| LogPattern {
             text: cluster.text(),
             level: cluster.level,
             samples: cluster.samples.into_iter().collect(),
         };
-        self.merged().into_iter().take(PATTERNS_PER_ANSWER).map(shown).collect()
+        self.take_merged().into_iter().take(PATTERNS_PER_RESULT).map(shown).collect()
     }
 }
 
@@ -497,15 +497,15 @@ mod tests {
 
     use super::*;
 
-    const STEPS: Points = Points { start: 0, step: 10, count: 4 };
+    const STEPS: EvalPoints = EvalPoints { start: 0, step: 10, count: 4 };
 
-    fn mined(lines: &[&str]) -> Miner {
-        let mut miner = Miner::new(STEPS);
+    fn mined(lines: &[&str]) -> PatternMiner {
+        let mut miner = PatternMiner::new(STEPS);
         lines.iter().for_each(|line| miner.count("info", line, 5));
         miner
     }
 
-    fn texts(miner: Miner) -> Vec<String> {
+    fn texts(miner: PatternMiner) -> Vec<String> {
         miner.patterns().into_iter().map(|pattern| pattern.text).collect()
     }
 
@@ -525,15 +525,15 @@ mod tests {
 
     #[test]
     fn counts_from_other_nodes_saturate() {
-        let found = FoundPattern {
+        let found = PartialPattern {
             level: String::new(),
             gaps: vec![String::new(), String::new()],
-            words: vec![Word::Fixed("x".to_owned())],
+            words: vec![PatternWord::Fixed("x".to_owned())],
             samples: vec![(0, u64::MAX), (1, u64::MAX)],
         };
-        let mut miner = Miner::new(STEPS);
-        miner.absorb(found.clone());
-        miner.absorb(found);
+        let mut miner = PatternMiner::new(STEPS);
+        miner.merge(found.clone());
+        miner.merge(found);
         assert_eq!(miner.patterns()[0].samples, [(0, u64::MAX), (1, u64::MAX)]);
     }
 
@@ -557,7 +557,7 @@ mod tests {
 
     #[test]
     fn patterns_are_counted_per_level_and_bucket() {
-        let mut miner = Miner::new(STEPS);
+        let mut miner = PatternMiner::new(STEPS);
         for (level, time) in [("info", 0), ("info", 9), ("error", 9), ("info", 35)] {
             miner.count(level, "job done", time);
         }
@@ -567,7 +567,7 @@ mod tests {
 
     #[test]
     fn the_number_of_patterns_is_limited_and_frequent_ones_are_kept() {
-        let mut miner = Miner::new(STEPS);
+        let mut miner = PatternMiner::new(STEPS);
         let word = |mut at: usize| {
             let mut word = String::new();
             while at > 0 {
@@ -586,7 +586,7 @@ mod tests {
             (found[0].text.as_str(), &found[0].samples),
             ("a frequent line", &vec![(0, PATTERNS_HELD_MAX as u64 * 3)])
         );
-        assert_eq!(found.len(), PATTERNS_PER_ANSWER);
+        assert_eq!(found.len(), PATTERNS_PER_RESULT);
     }
 
     fn line() -> impl Strategy<Value = String> {
@@ -621,7 +621,7 @@ mod tests {
         fn every_line_matches_a_pattern_and_every_line_is_counted(lines in prop::collection::vec(line(), 0..20)) {
             let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
             let found = mined(&lines).patterns();
-            let with_words = lines.iter().filter(|line| (0..line.len()).any(|at| !is_cut(line.as_bytes(), at)));
+            let with_words = lines.iter().filter(|line| (0..line.len()).any(|at| !is_separator_at(line.as_bytes(), at)));
             let mut counted = 0;
             for line in with_words {
                 counted += 1;
@@ -635,11 +635,11 @@ mod tests {
         fn partial_results_merge_in_any_order(lines in prop::collection::vec((0..3_usize, line()), 0..20)) {
             let part = |shard| {
                 let lines: Vec<&str> = lines.iter().filter(|(at, _)| *at == shard).map(|(_, line)| line.as_str()).collect();
-                mined(&lines).found()
+                mined(&lines).into_partial()
             };
             let whole = |order: [usize; 3]| {
-                let mut miner = Miner::new(STEPS);
-                order.into_iter().flat_map(part).for_each(|pattern| miner.absorb(pattern));
+                let mut miner = PatternMiner::new(STEPS);
+                order.into_iter().flat_map(part).for_each(|pattern| miner.merge(pattern));
                 miner.patterns()
             };
             prop_assert_eq!(whole([0, 1, 2]), whole([2, 0, 1]));

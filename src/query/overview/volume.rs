@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use millpond_base::label::Labels;
 use serde::{Deserialize, Serialize};
 
-use super::{ITEM_BYTES, Overviewed, labels};
+use super::{ITEM_BYTES, OverviewResult, labels};
 use crate::ast::Matcher;
 use crate::evaluate::Series;
 use crate::partial::{Pairs, pairs};
-use crate::plan::Points;
-use crate::scan::is_hidden;
+use crate::plan::EvalPoints;
+use crate::scan::is_internal_label;
 
 /// How streams are grouped into series.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,20 +42,20 @@ pub struct VolumeQuery {
     pub start: i64,
     pub end: i64,
     /// The time buckets. The first starts at `start`.
-    pub buckets: Points,
+    pub buckets: EvalPoints,
     pub by: VolumeBy,
 }
 
 /// The volume of one bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Amount {
+pub struct VolumeAmount {
     /// The size of the lines and metadata as they were sent.
     pub bytes: u64,
     /// The number of records.
     pub entries: u64,
 }
 
-impl Amount {
+impl VolumeAmount {
     fn add(&mut self, more: Self) {
         self.bytes = self.bytes.saturating_add(more.bytes);
         self.entries = self.entries.saturating_add(more.entries);
@@ -64,13 +64,13 @@ impl Amount {
 
 /// One shard's partial result for a volume query.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FoundVolume {
+pub struct PartialVolume {
     /// The matching label sets, if requested.
     pub streams: BTreeSet<Pairs>,
     /// The number of batches and blocks with a matching record.
     pub chunks: u64,
     /// For each series, bucket indexes and amounts in ascending order.
-    pub series: Vec<(Pairs, Vec<(u32, Amount)>)>,
+    pub series: Vec<(Pairs, Vec<(u32, VolumeAmount)>)>,
 }
 
 impl VolumeQuery {
@@ -79,7 +79,7 @@ impl VolumeQuery {
     pub fn series_of(&self, stream: &Labels, tenant_label: bool) -> Vec<Labels> {
         let held = |names: &[String]| -> Vec<(String, String)> {
             let wanted = |name: &str| {
-                !is_hidden(name, tenant_label) && (names.is_empty() || names.iter().any(|named| named == name))
+                !is_internal_label(name, tenant_label) && (names.is_empty() || names.iter().any(|named| named == name))
             };
             pairs(stream).into_iter().filter(|(name, _)| wanted(name)).collect()
         };
@@ -104,10 +104,10 @@ impl VolumeQuery {
 
 /// Accumulates amounts per series and bucket. The result does not depend on the order of the inputs.
 #[derive(Debug, Default)]
-pub struct Volume {
+pub struct VolumeAccumulator {
     streams: BTreeSet<Pairs>,
     chunks: u64,
-    series: BTreeMap<Labels, BTreeMap<u32, Amount>>,
+    series: BTreeMap<Labels, BTreeMap<u32, VolumeAmount>>,
     bytes: usize,
 }
 
@@ -115,14 +115,14 @@ fn text_bytes<'a>(texts: impl Iterator<Item = (&'a str, &'a str)>) -> usize {
     ITEM_BYTES + texts.map(|(name, value)| name.len() + value.len() + 48).sum::<usize>()
 }
 
-impl Volume {
+impl VolumeAccumulator {
     /// Counts one batch or block.
     pub fn count_chunk(&mut self) {
         self.chunks += 1;
     }
 
     /// Records a stream, ignoring duplicates.
-    pub fn name_stream(&mut self, stream: &Labels) {
+    pub fn add_stream(&mut self, stream: &Labels) {
         let set = pairs(stream);
         let size = text_bytes(stream.iter());
         if self.streams.insert(set) {
@@ -131,7 +131,7 @@ impl Volume {
     }
 
     /// Adds an amount to a bucket of a series.
-    pub fn add(&mut self, series: &Labels, bucket: u32, amount: Amount) {
+    pub fn add(&mut self, series: &Labels, bucket: u32, amount: VolumeAmount) {
         if !self.series.contains_key(series) {
             self.bytes += text_bytes(series.iter());
             self.series.insert(series.clone(), BTreeMap::new());
@@ -140,7 +140,7 @@ impl Volume {
         if let Some(sum) = held.get_mut(&bucket) {
             return sum.add(amount);
         }
-        self.bytes += size_of::<(u32, Amount)>() * 2;
+        self.bytes += size_of::<(u32, VolumeAmount)>() * 2;
         held.insert(bucket, amount);
     }
 
@@ -150,25 +150,25 @@ impl Volume {
     }
 
     /// Returns the partial result.
-    pub fn found(self) -> FoundVolume {
+    pub fn into_partial(self) -> PartialVolume {
         let series = self.series.into_iter().map(|(labels, points)| (pairs(&labels), points.into_iter().collect()));
-        FoundVolume { streams: self.streams, chunks: self.chunks, series: series.collect() }
+        PartialVolume { streams: self.streams, chunks: self.chunks, series: series.collect() }
     }
 
-    pub(super) fn absorb(&mut self, found: FoundVolume) {
+    pub(super) fn merge(&mut self, found: PartialVolume) {
         self.chunks = self.chunks.saturating_add(found.chunks);
-        found.streams.into_iter().for_each(|stream| self.name_stream(&labels(stream)));
+        found.streams.into_iter().for_each(|stream| self.add_stream(&labels(stream)));
         for (series, points) in found.series {
             let series = labels(series);
             points.into_iter().for_each(|(bucket, amount)| self.add(&series, bucket, amount));
         }
     }
 
-    pub(super) fn stats(&self) -> Overviewed {
-        let mut all = Amount::default();
+    pub(super) fn stats(&self) -> OverviewResult {
+        let mut all = VolumeAmount::default();
         self.series.values().flat_map(BTreeMap::values).for_each(|amount| all.add(*amount));
-        let Amount { bytes, entries } = all;
-        Overviewed::Stats { streams: self.streams.len(), chunks: self.chunks, entries, bytes }
+        let VolumeAmount { bytes, entries } = all;
+        OverviewResult::Stats { streams: self.streams.len(), chunks: self.chunks, entries, bytes }
     }
 
     /// Returns the bytes per series, sorted by descending total and then by labels. If `names` is set, the labels have empty values.
@@ -177,7 +177,7 @@ impl Volume {
         for (labels, points) in self.series {
             let sum = points.values().fold(0_u64, |sum, amount| sum.saturating_add(amount.bytes));
             let points = points.into_iter().map(|(bucket, amount)| (bucket, amount.bytes as f64)).collect();
-            let name = labels.iter().next().filter(|_| names).map(|(name, _)| Labels::naming(name));
+            let name = labels.iter().next().filter(|_| names).map(|(name, _)| Labels::name_only(name));
             let labels = name.unwrap_or(labels);
             series.push((sum, Series { labels, points }));
         }
@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     fn query(by: VolumeBy) -> VolumeQuery {
-        let buckets = Points { start: 100, step: 10, count: 3 };
+        let buckets = EvalPoints { start: 100, step: 10, count: 3 };
         VolumeQuery { matchers: Vec::new(), start: 100, end: 125, buckets, by }
     }
 
@@ -209,8 +209,8 @@ mod tests {
         assert_eq!(listed, [Labels::new([("app", "app")]), Labels::new([("team", "team")])]);
         assert_eq!(by(&[], false), std::slice::from_ref(&stream));
         assert_eq!(series(VolumeBy::Labels(Vec::new())).len(), 3);
-        let mut volume = Volume::default();
-        volume.add(&listed[0], 0, Amount { bytes: 1, entries: 1 });
+        let mut volume = VolumeAccumulator::default();
+        volume.add(&listed[0], 0, VolumeAmount { bytes: 1, entries: 1 });
         assert_eq!(volume.series(1, true)[0].labels.iter().collect::<Vec<_>>(), [("app", "")]);
     }
 
@@ -222,13 +222,13 @@ mod tests {
 
     #[test]
     fn amounts_from_other_nodes_saturate() {
-        let amount = Amount { bytes: u64::MAX, entries: u64::MAX };
+        let amount = VolumeAmount { bytes: u64::MAX, entries: u64::MAX };
         let series = vec![(vec![("app".to_owned(), "a".to_owned())], vec![(0, amount), (1, amount)])];
-        let found = FoundVolume { streams: BTreeSet::new(), chunks: u64::MAX, series };
-        let mut all = Volume::default();
-        all.absorb(found.clone());
-        all.absorb(found);
-        let expected = Overviewed::Stats { streams: 0, chunks: u64::MAX, entries: u64::MAX, bytes: u64::MAX };
+        let found = PartialVolume { streams: BTreeSet::new(), chunks: u64::MAX, series };
+        let mut all = VolumeAccumulator::default();
+        all.merge(found.clone());
+        all.merge(found);
+        let expected = OverviewResult::Stats { streams: 0, chunks: u64::MAX, entries: u64::MAX, bytes: u64::MAX };
         assert_eq!(all.stats(), expected);
         assert_eq!(all.series(1, false)[0].points.len(), 2);
     }
@@ -236,20 +236,20 @@ mod tests {
     #[test]
     fn partial_results_merge_in_any_order() {
         let part = |stream: &str, bucket, bytes| {
-            let mut volume = Volume::default();
+            let mut volume = VolumeAccumulator::default();
             volume.count_chunk();
-            volume.name_stream(&Labels::new([("app", stream)]));
-            volume.add(&Labels::new([("app", stream)]), bucket, Amount { bytes, entries: 1 });
-            volume.found()
+            volume.add_stream(&Labels::new([("app", stream)]));
+            volume.add(&Labels::new([("app", stream)]), bucket, VolumeAmount { bytes, entries: 1 });
+            volume.into_partial()
         };
         let parts = [part("a", 0, 5), part("b", 1, 9), part("a", 0, 7), part("a", 2, 1)];
         let sum = |order: [usize; 4]| {
-            let mut all = Volume::default();
-            order.into_iter().for_each(|at| all.absorb(parts[at].clone()));
+            let mut all = VolumeAccumulator::default();
+            order.into_iter().for_each(|at| all.merge(parts[at].clone()));
             all
         };
         let (one, other) = (sum([0, 1, 2, 3]), sum([3, 2, 0, 1]));
-        assert_eq!(one.stats(), Overviewed::Stats { streams: 2, chunks: 4, entries: 4, bytes: 22 });
+        assert_eq!(one.stats(), OverviewResult::Stats { streams: 2, chunks: 4, entries: 4, bytes: 22 });
         let (one, other) = (one.series(1, false), other.series(1, false));
         assert_eq!(one, other);
         assert_eq!(one[0].points, [(0, 12.0), (2, 1.0)]);

@@ -1,21 +1,21 @@
 //! Parses label filters. `and`, which may be omitted, binds more tightly than `or`. A comma also means `and`, but applies to everything
 //! after it: `a, b or c` is `a and (b or c)`, as in Loki.
 
-use super::super::ast::{Compare, LabelFilter};
+use super::super::ast::{CompareOp, LabelFilter};
 use super::super::error::QueryError;
 use super::super::lexer::Token;
-use super::Parser;
+use super::LogQlParser;
 
 /// Joins two filters with `and`, keeping the tree left-associative.
-fn joined(left: LabelFilter, right: LabelFilter) -> LabelFilter {
+fn conjunction(left: LabelFilter, right: LabelFilter) -> LabelFilter {
     if let LabelFilter::And(first, second) = right {
-        LabelFilter::And(Box::new(joined(left, *first)), second)
+        LabelFilter::And(Box::new(conjunction(left, *first)), second)
     } else {
         LabelFilter::And(Box::new(left), Box::new(right))
     }
 }
 
-impl Parser {
+impl LogQlParser {
     pub(super) fn label_filter(&mut self) -> Result<LabelFilter, QueryError> {
         let mut left = self.all_of()?;
         while self.take_word("or") {
@@ -30,7 +30,7 @@ impl Parser {
         loop {
             if self.take_symbol(",") {
                 self.count_node()?;
-                return Ok(joined(left, self.label_filter()?));
+                return Ok(conjunction(left, self.label_filter()?));
             }
             if !self.take_word("and") && !self.is_predicate() {
                 return Ok(left);
@@ -56,12 +56,12 @@ impl Parser {
         }
         let name = self.name("a label name")?;
         let op = match self.peek_symbol() {
-            Some("=" | "==") => Compare::Equal,
-            Some("!=") => Compare::NotEqual,
-            Some(">") => Compare::Greater,
-            Some(">=") => Compare::GreaterEqual,
-            Some("<") => Compare::Less,
-            Some("<=") => Compare::LessEqual,
+            Some("=" | "==") => CompareOp::Equal,
+            Some("!=") => CompareOp::NotEqual,
+            Some(">") => CompareOp::Greater,
+            Some(">=") => CompareOp::GreaterEqual,
+            Some("<") => CompareOp::Less,
+            Some("<=") => CompareOp::LessEqual,
             Some("=~" | "!~") => return self.matcher(name).map(LabelFilter::Text),
             Some(_) | None => return self.expected("one of = != =~ !~ == > >= < <="),
         };
@@ -73,12 +73,12 @@ impl Parser {
         if textual && self.is_call("ip") {
             self.skip();
             let range = self.string_argument()?;
-            return Ok(LabelFilter::Ip { name, negative: op == Compare::NotEqual, range });
+            return Ok(LabelFilter::Ip { name, negative: op == CompareOp::NotEqual, range });
         }
         self.quantity(name, op, textual)
     }
 
-    fn quantity(&mut self, name: String, op: Compare, textual: bool) -> Result<LabelFilter, QueryError> {
+    fn quantity(&mut self, name: String, op: CompareOp, textual: bool) -> Result<LabelFilter, QueryError> {
         if let Some(value) = self.signed_number() {
             return Ok(LabelFilter::Number { name, op, value });
         }

@@ -1,25 +1,25 @@
 //! Parses stream selectors and pipeline stages.
 
 use super::super::ast::{
-    Convert, Extraction, FilterOp, LabelChoice, LabelFormat, LabelSource, LineFilter, LogExpr, MatchOp, Matcher,
-    Needle, STAGES, Stage, Unwrap,
+    UnwrapConversion, Extraction, FilterOp, LabelSelection, LabelFormat, LabelSource, LineFilter, LogExpr, MatchOp, Matcher,
+    FilterOperand, STAGES, Stage, Unwrap,
 };
 use super::super::error::{ParseCause, QueryError};
 use super::super::lexer::{TextPosition, Token};
-use super::super::pattern;
-use super::{Parser, SELECTOR, moved};
+use super::super::filters;
+use super::{LogQlParser, SELECTOR, with_position};
 
 /// The label that holds a record's pipeline error. Queries may read or drop it, but not set it.
 const ERROR_LABEL: &str = "__error__";
 
-impl Parser {
+impl LogQlParser {
     /// Parses a log query.
     pub(super) fn logs(&mut self) -> Result<LogExpr, QueryError> {
         let matchers = self.selector()?;
         let mut stages = Vec::new();
-        let place = self.place();
+        let position = self.position();
         if self.pipeline(&mut stages)?.is_some() {
-            return Err(place.refuse(ParseCause::UnwrapOutside));
+            return Err(position.error(ParseCause::UnwrapOutside));
         }
         if self.is_symbol("[") {
             return self.expected(
@@ -31,14 +31,14 @@ impl Parser {
 
     /// Parses a stream selector. At least one matcher must reject the empty value.
     pub(super) fn selector(&mut self) -> Result<Vec<Matcher>, QueryError> {
-        let place = self.place();
+        let position = self.position();
         let matchers = self.matchers()?;
         for matcher in &matchers {
-            if !pattern::LabelPattern::new(matcher)?.matches("") {
+            if !filters::LabelPattern::new(matcher)?.matches("") {
                 return Ok(matchers);
             }
         }
-        Err(place.refuse(ParseCause::EmptySelector))
+        Err(position.error(ParseCause::EmptySelector))
     }
 
     pub(super) fn matchers(&mut self) -> Result<Vec<Matcher>, QueryError> {
@@ -70,12 +70,12 @@ impl Parser {
             return self.expected("one of = != =~ !~");
         };
         self.skip();
-        let place = self.place();
+        let position = self.position();
         let value = self.string()?;
         let matcher = Matcher { name, op, value };
         if matches!(op, MatchOp::Matches | MatchOp::NotMatches) {
-            self.count_regex(place)?;
-            pattern::LabelPattern::new(&matcher).map_err(|error| moved(error, place))?;
+            self.count_regex(position)?;
+            filters::LabelPattern::new(&matcher).map_err(|error| with_position(error, position))?;
         }
         Ok(matcher)
     }
@@ -83,12 +83,12 @@ impl Parser {
     /// Parses the remaining stages into `stages`. Returns the trailing `unwrap` clause, if any.
     pub(super) fn pipeline(&mut self, stages: &mut Vec<Stage>) -> Result<Option<Unwrap>, QueryError> {
         loop {
-            let place = self.place();
+            let position = self.position();
             if let Some(filter) = self.line_filter()? {
-                self.stages.push(place);
+                self.stages.push(position);
                 stages.push(Stage::Filter(filter));
             } else if self.take_symbol("|") {
-                self.stages.push(self.place());
+                self.stages.push(self.position());
                 if self.take_word("unwrap") {
                     return self.unwrap().map(Some);
                 }
@@ -103,24 +103,24 @@ impl Parser {
         let symbol = self.peek_symbol();
         let Some(op) = FilterOp::ALL.into_iter().find(|op| symbol == Some(op.as_str())) else { return Ok(None) };
         self.skip();
-        let mut alternatives = vec![self.needle(op)?];
+        let mut alternatives = vec![self.filter_operand(op)?];
         while self.take_word("or") {
-            alternatives.push(self.needle(op)?);
+            alternatives.push(self.filter_operand(op)?);
         }
         Ok(Some(LineFilter { op, alternatives }))
     }
 
-    fn needle(&mut self, op: FilterOp) -> Result<Needle, QueryError> {
+    fn filter_operand(&mut self, op: FilterOp) -> Result<FilterOperand, QueryError> {
         if op.is_regex() {
-            return self.regex(false).map(Needle::Text);
+            return self.regex(false).map(FilterOperand::Text);
         }
         let ip = matches!(op, FilterOp::Contains | FilterOp::NotContains);
         if ip && self.is_call("ip") {
             self.skip();
-            return self.string_argument().map(Needle::Ip);
+            return self.string_argument().map(FilterOperand::Ip);
         }
         if let Token::Text(_) = self.peek() {
-            return self.string().map(Needle::Text);
+            return self.string().map(FilterOperand::Text);
         }
         self.expected(if ip { "a string or ip(\"..\")" } else { "a string" })
     }
@@ -142,7 +142,7 @@ impl Parser {
             | Token::Flag(_)
             | Token::Symbol(_)
             | Token::End
-            | Token::Wrong(_) => return self.expected(&format!("a label filter or one of {}", STAGES.join(", "))),
+            | Token::Error(_) => return self.expected(&format!("a label filter or one of {}", STAGES.join(", "))),
         };
         let at = self.at;
         self.skip();
@@ -154,8 +154,8 @@ impl Parser {
             "unpack" => Ok(Stage::Unpack),
             "line_format" => self.string().map(Stage::LineFormat),
             "label_format" => self.label_formats().map(Stage::LabelFormat),
-            "drop" => self.listed(Self::label_choice).map(Stage::Drop),
-            "keep" => self.listed(Self::label_choice).map(Stage::Keep),
+            "drop" => self.comma_separated(Self::label_selection).map(Stage::Drop),
+            "keep" => self.comma_separated(Self::label_selection).map(Stage::Keep),
             "decolorize" => Ok(Stage::Decolorize),
             _ => {
                 self.at = at;
@@ -169,7 +169,7 @@ impl Parser {
         if !matches!(self.peek(), Token::Name(_)) {
             return Ok(Vec::new());
         }
-        self.listed(|parser| {
+        self.comma_separated(|parser| {
             let label = parser.name("a label to set, such as status or status=\"response.code\"")?;
             let expression = if parser.take_symbol("=") { parser.string()? } else { label.clone() };
             Ok(Extraction { label, expression })
@@ -189,11 +189,11 @@ impl Parser {
     fn label_formats(&mut self) -> Result<Vec<LabelFormat>, QueryError> {
         let mut formats: Vec<LabelFormat> = Vec::new();
         let mut one = |parser: &mut Self| {
-            let place = parser.place();
+            let position = parser.position();
             let label = parser.name("a label to set, such as level=\"{{.severity}}\"")?;
             parser.symbol("=")?;
             let source = parser.label_source()?;
-            check_format(&formats, &label, &source, place)?;
+            check_format(&formats, &label, &source, position)?;
             formats.push(LabelFormat { label, source });
             Ok(())
         };
@@ -214,25 +214,25 @@ impl Parser {
             | Token::Flag(_)
             | Token::Symbol(_)
             | Token::End
-            | Token::Wrong(_) => self.expected("the name of a label or a template such as \"{{.level}}\""),
+            | Token::Error(_) => self.expected("the name of a label or a template such as \"{{.level}}\""),
         }
     }
 
-    fn label_choice(&mut self) -> Result<LabelChoice, QueryError> {
+    fn label_selection(&mut self) -> Result<LabelSelection, QueryError> {
         let name = self.name("a label name")?;
         let symbol = self.peek_symbol();
         if MatchOp::ALL.into_iter().any(|op| symbol == Some(op.as_str())) {
-            return self.matcher(name).map(LabelChoice::Where);
+            return self.matcher(name).map(LabelSelection::Where);
         }
-        Ok(LabelChoice::Name(name))
+        Ok(LabelSelection::Name(name))
     }
 
     /// Parses the rest of an `unwrap` clause, which only label filters may follow.
     fn unwrap(&mut self) -> Result<Unwrap, QueryError> {
-        const CONVERSIONS: [(&str, Convert); 3] = [
-            ("duration", Convert::Duration),
-            ("duration_seconds", Convert::DurationSeconds),
-            ("bytes", Convert::Bytes),
+        const CONVERSIONS: [(&str, UnwrapConversion); 3] = [
+            ("duration", UnwrapConversion::Duration),
+            ("duration_seconds", UnwrapConversion::DurationSeconds),
+            ("bytes", UnwrapConversion::Bytes),
         ];
         let convert = CONVERSIONS.into_iter().find(|(name, _)| self.is_call(name));
         let (label, convert) = if let Some((_, convert)) = convert {
@@ -242,7 +242,7 @@ impl Parser {
             self.symbol(")")?;
             (label, convert)
         } else {
-            (self.name("the name of a label, or duration(..), duration_seconds(..) or bytes(..)")?, Convert::Number)
+            (self.name("the name of a label, or duration(..), duration_seconds(..) or bytes(..)")?, UnwrapConversion::Number)
         };
         let mut filters = Vec::new();
         while self.take_symbol("|") {
@@ -260,15 +260,15 @@ fn check_format(
     before: &[LabelFormat],
     label: &str,
     source: &LabelSource,
-    place: TextPosition,
+    position: TextPosition,
 ) -> Result<(), QueryError> {
     let renames_error = matches!(source, LabelSource::Rename(from) if from == ERROR_LABEL);
     if label == ERROR_LABEL || renames_error {
-        return Err(place.refuse(ParseCause::ReservedLabel(ERROR_LABEL.to_owned())));
+        return Err(position.error(ParseCause::ReservedLabel(ERROR_LABEL.to_owned())));
     }
     if before.iter().any(|format| format.label == label) {
         let (label, stage) = (label.to_owned(), "label_format".to_owned());
-        return Err(place.refuse(ParseCause::LabelTwice { label, place: stage }));
+        return Err(position.error(ParseCause::LabelTwice { label, place: stage }));
     }
     Ok(())
 }

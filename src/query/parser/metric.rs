@@ -1,15 +1,15 @@
 //! Parses metric queries: binary operators, vector aggregations, functions and range aggregations.
 
 use super::super::ast::{
-    AggregateOp, BinaryOp, Cardinality, Grouping, LogExpr, Matching, MetricExpr, RangeExpr, RangeOp, Unwrap,
+    AggregateOp, BinaryOp, Cardinality, Grouping, LogExpr, VectorMatching, MetricExpr, RangeExpr, RangeOp, Unwrap,
 };
 use super::super::error::{ParseCause, QueryError};
 use super::super::lexer::{TextPosition, Token};
-use super::super::pattern;
-use super::{Parser, moved};
+use super::super::filters;
+use super::{LogQlParser, with_position};
 
 /// The argument of a range aggregation.
-struct Ranged {
+struct LogRange {
     logs: LogExpr,
     unwrap: Option<Unwrap>,
     /// The window and offset, once they have been parsed.
@@ -19,7 +19,7 @@ struct Ranged {
 /// The modifiers between a binary operator and its right operand.
 struct Modifiers {
     bool_modifier: bool,
-    matching: Matching,
+    matching: VectorMatching,
     cardinality: Cardinality,
 }
 
@@ -33,7 +33,7 @@ fn binary_of(token: &Token) -> Option<BinaryOp> {
         | Token::Bytes(_)
         | Token::Flag(_)
         | Token::End
-        | Token::Wrong(_) => false,
+        | Token::Error(_) => false,
     };
     BinaryOp::ALL.into_iter().find(as_written)
 }
@@ -44,21 +44,21 @@ fn sorted(mut names: Vec<String>) -> Vec<String> {
     names
 }
 
-impl Parser {
-    /// Parses a chain of binary operators with a precedence of at least `least`.
-    pub(super) fn metric(&mut self, least: u8) -> Result<MetricExpr, QueryError> {
+impl LogQlParser {
+    /// Parses a chain of binary operators with a precedence of at least `min_precedence`.
+    pub(super) fn metric(&mut self, min_precedence: u8) -> Result<MetricExpr, QueryError> {
         let mut left = self.operand()?;
         while let Some(op) = binary_of(self.peek())
-            && op.tightness() >= least
+            && op.precedence() >= min_precedence
         {
             self.count_node()?;
-            let place = self.place();
+            let position = self.position();
             self.skip();
             let Modifiers { bool_modifier, matching, cardinality } = self.modifiers(op)?;
             // `^` is right-associative, so its right operand may contain another `^`.
-            let tightness = op.tightness();
-            let right = self.metric(if op == BinaryOp::Power { tightness } else { tightness + 1 })?;
-            check_sides(op, bool_modifier, &left, &right, place)?;
+            let precedence = op.precedence();
+            let right = self.metric(if op == BinaryOp::Power { precedence } else { precedence + 1 })?;
+            check_operands(op, bool_modifier, &left, &right, position)?;
             let sides = (Box::new(left), Box::new(right));
             left = MetricExpr::Binary { op, bool_modifier, matching, cardinality, left: sides.0, right: sides.1 };
         }
@@ -67,37 +67,37 @@ impl Parser {
 
     fn modifiers(&mut self, op: BinaryOp) -> Result<Modifiers, QueryError> {
         let compares = matches!(op, BinaryOp::Compare(_));
-        let refuse = |place: TextPosition, word: &str, allowed: &str| {
+        let refuse = |position: TextPosition, word: &str, allowed: &str| {
             let (word, op, allowed) = (word.to_owned(), op.as_str().to_owned(), allowed.to_owned());
-            Err(place.refuse(ParseCause::Modifier { word, op, allowed }))
+            Err(position.error(ParseCause::Modifier { word, op, allowed }))
         };
-        let place = self.place();
+        let position = self.position();
         let bool_modifier = self.take_word("bool");
         if bool_modifier && !compares {
-            return refuse(place, "bool", "a comparison such as >");
+            return refuse(position, "bool", "a comparison such as >");
         }
         let matching = if self.take_word("on") {
-            Matching::On(self.label_list(true)?)
+            VectorMatching::On(self.label_list(true)?)
         } else if self.take_word("ignoring") {
-            Matching::Ignoring(self.label_list(true)?)
+            VectorMatching::Ignoring(self.label_list(true)?)
         } else {
-            let matching = Matching::Ignoring(Vec::new());
+            let matching = VectorMatching::Ignoring(Vec::new());
             return Ok(Modifiers { bool_modifier, matching, cardinality: Cardinality::OneToOne });
         };
-        let place = self.place();
+        let position = self.position();
         let (left, right) = (self.take_word("group_left"), self.take_word("group_right"));
         if !left && !right {
             return Ok(Modifiers { bool_modifier, matching, cardinality: Cardinality::OneToOne });
         }
         if op.is_set() {
-            return refuse(place, if left { "group_left" } else { "group_right" }, "arithmetic or a comparison");
+            return refuse(position, if left { "group_left" } else { "group_right" }, "arithmetic or a comparison");
         }
         let labels = if self.is_symbol("(") { self.label_list(true)? } else { Vec::new() };
-        if let Matching::On(on) = &matching
+        if let VectorMatching::On(on) = &matching
             && let Some(label) = labels.iter().find(|label| on.contains(label))
         {
             let (label, lists) = (label.clone(), "\"on\" and the group modifier".to_owned());
-            return Err(place.refuse(ParseCause::LabelTwice { label, place: lists }));
+            return Err(position.error(ParseCause::LabelTwice { label, place: lists }));
         }
         let cardinality = if left { Cardinality::ManyToOne(labels) } else { Cardinality::OneToMany(labels) };
         Ok(Modifiers { bool_modifier, matching, cardinality })
@@ -140,16 +140,16 @@ impl Parser {
     }
 
     fn call(&mut self, name: &str) -> Result<MetricExpr, QueryError> {
-        let place = self.place();
+        let position = self.position();
         if let Some(op) = AggregateOp::ALL.into_iter().find(|op| op.as_str().eq_ignore_ascii_case(name)) {
             self.count_node()?;
             self.skip();
-            return self.aggregate(op, place);
+            return self.aggregate(op, position);
         }
         if let Some(op) = RangeOp::ALL.into_iter().find(|op| op.as_str() == name) {
             self.count_node()?;
             self.skip();
-            return self.range(op, place).map(MetricExpr::Range);
+            return self.range(op, position).map(MetricExpr::Range);
         }
         if self.is_word("vector") {
             self.skip();
@@ -173,11 +173,11 @@ impl Parser {
         self.symbol("(")?;
         self.open()?;
         let parameter = self.number_of_series(op)?;
-        let inner = self.series()?;
+        let inner = self.vector_expr()?;
         self.close()?;
         let grouping = if before.is_some() { before } else { self.grouping()? };
         if grouping.is_some() && !op.takes_grouping() {
-            return Err(start.refuse(ParseCause::GroupingUnwanted(op.as_str().to_owned())));
+            return Err(start.error(ParseCause::GroupingUnwanted(op.as_str().to_owned())));
         }
         let grouping = grouping.unwrap_or(Grouping::By(Vec::new()));
         Ok(MetricExpr::Aggregate { op, parameter, grouping, inner: Box::new(inner) })
@@ -192,14 +192,14 @@ impl Parser {
             }
             _ => return Ok(None),
         };
-        let place = self.place();
+        let position = self.position();
         if !op.takes_parameter() {
             let (op, parameter) = (op.as_str().to_owned(), number.to_string());
-            return Err(place.refuse(ParseCause::ParameterUnwanted { op, parameter }));
+            return Err(position.error(ParseCause::ParameterUnwanted { op, parameter }));
         }
         let whole = number.fract() == 0.0 && (1.0..=f64::from(u32::MAX)).contains(&number);
         if !whole {
-            return Err(place.refuse(ParseCause::ParameterRange(format!("{}({number}, ..)", op.as_str()))));
+            return Err(position.error(ParseCause::ParameterRange(format!("{}({number}, ..)", op.as_str()))));
         }
         self.skip();
         self.skip();
@@ -208,12 +208,12 @@ impl Parser {
     }
 
     /// Parses an expression that must be a vector, not a scalar.
-    fn series(&mut self) -> Result<MetricExpr, QueryError> {
-        let place = self.place();
+    fn vector_expr(&mut self) -> Result<MetricExpr, QueryError> {
+        let position = self.position();
         let inner = self.metric(0)?;
         if inner.is_scalar() {
             let expected = "a vector expression such as count_over_time(..)".to_owned();
-            return Err(place.refuse(ParseCause::Expected { expected, found: "a number".to_owned() }));
+            return Err(position.error(ParseCause::Expected { expected, found: "a number".to_owned() }));
         }
         Ok(inner)
     }
@@ -231,17 +231,17 @@ impl Parser {
     fn label_replace(&mut self) -> Result<MetricExpr, QueryError> {
         self.symbol("(")?;
         self.open()?;
-        let inner = Box::new(self.series()?);
+        let inner = Box::new(self.vector_expr()?);
         let text = |parser: &mut Self| {
             parser.symbol(",")?;
             parser.string()
         };
         let (to, replacement, from) = (text(self)?, text(self)?, text(self)?);
         self.symbol(",")?;
-        let place = self.place();
+        let position = self.position();
         let regex = self.string()?;
-        self.count_regex(place)?;
-        pattern::line_regex(&regex).map_err(|error| moved(error, place))?;
+        self.count_regex(position)?;
+        filters::line_regex(&regex).map_err(|error| with_position(error, position))?;
         self.close()?;
         Ok(MetricExpr::LabelReplace { inner, to, replacement, from, regex })
     }
@@ -251,16 +251,16 @@ impl Parser {
         self.symbol("(")?;
         self.open()?;
         let parameter = self.quantile(op)?;
-        let Ranged { logs, unwrap, window } = self.ranged()?;
+        let LogRange { logs, unwrap, window } = self.log_range()?;
         let Some((window, offset)) = window else {
             return self.expected("a stage or a range such as [5m]");
         };
         self.close()?;
-        let refuse = |cause: fn(String) -> ParseCause| Err(start.refuse(cause(op.as_str().to_owned())));
-        if unwrap.is_some() && !op.takes_numbers() {
+        let refuse = |cause: fn(String) -> ParseCause| Err(start.error(cause(op.as_str().to_owned())));
+        if unwrap.is_some() && !op.allows_unwrap() {
             return refuse(ParseCause::UnwrapUnwanted);
         }
-        if unwrap.is_none() && !op.takes_records() {
+        if unwrap.is_none() && !op.allows_no_unwrap() {
             return refuse(ParseCause::UnwrapMissing);
         }
         let grouping = self.grouping()?;
@@ -279,7 +279,7 @@ impl Parser {
         };
         if !wanted {
             let (op, parameter) = (op.as_str().to_owned(), number.to_string());
-            return Err(self.place().refuse(ParseCause::ParameterUnwanted { op, parameter }));
+            return Err(self.position().error(ParseCause::ParameterUnwanted { op, parameter }));
         }
         self.skip();
         self.symbol(",")?;
@@ -288,16 +288,16 @@ impl Parser {
 
     /// Parses `{..} | stages [5m] offset 1h`. The stages may instead follow the range. The whole expression, or the part before the range,
     /// may be parenthesized.
-    fn ranged(&mut self) -> Result<Ranged, QueryError> {
+    fn log_range(&mut self) -> Result<LogRange, QueryError> {
         let mut ranged = if self.take_symbol("(") {
             self.open()?;
-            let inner = self.ranged()?;
+            let inner = self.log_range()?;
             self.close()?;
             inner
         } else {
             let mut logs = LogExpr { matchers: self.selector()?, stages: Vec::new() };
             let unwrap = self.pipeline(&mut logs.stages)?;
-            Ranged { logs, unwrap, window: None }
+            LogRange { logs, unwrap, window: None }
         };
         if ranged.window.is_some() || !self.take_symbol("[") {
             return Ok(ranged);
@@ -325,22 +325,22 @@ impl Parser {
 }
 
 /// Rejects scalar operands where the operator requires a vector.
-fn check_sides(
+fn check_operands(
     op: BinaryOp,
     bool_modifier: bool,
     left: &MetricExpr,
     right: &MetricExpr,
-    place: TextPosition,
+    position: TextPosition,
 ) -> Result<(), QueryError> {
     let name = || op.as_str().to_owned();
     for (side, expr) in [("left", left), ("right", right)] {
         if op.is_set() && expr.is_scalar() {
-            return Err(place.refuse(ParseCause::LiteralInSet { side: side.to_owned(), op: name() }));
+            return Err(position.error(ParseCause::LiteralInSet { side: side.to_owned(), op: name() }));
         }
     }
     if bool_modifier && left.is_scalar() && right.is_scalar() {
         let (word, allowed) = ("bool between two numbers".to_owned(), "a vector on at least one side".to_owned());
-        return Err(place.refuse(ParseCause::Modifier { word, op: name(), allowed }));
+        return Err(position.error(ParseCause::Modifier { word, op: name(), allowed }));
     }
     Ok(())
 }

@@ -18,11 +18,11 @@ use millpond_base::limits::{QUERY_DEPTH_MAX, QUERY_REGEXES_MAX, QUERY_TEXT_BYTES
 use super::ast::{Expr, Matcher};
 use super::error::{ParseCause, QueryError};
 use super::lexer::{TextPosition, Token, tokens};
-use super::pattern;
+use super::filters;
 
 const SELECTOR: &str = "a stream selector such as {app=\"x\"}";
 
-struct Parser {
+struct LogQlParser {
     tokens: Vec<(Token, TextPosition)>,
     at: usize,
     /// The number of operators and calls so far. Limiting it limits the depth of the tree.
@@ -36,12 +36,12 @@ struct Parser {
 
 /// Parses a query.
 pub fn parse(text: &str) -> Result<Expr, QueryError> {
-    Ok(parse_placed(text)?.0)
+    Ok(parse_with_positions(text)?.0)
 }
 
 /// Like [`parse`], but also returns the position of each stage and `unwrap`, in source order.
-pub(super) fn parse_placed(text: &str) -> Result<(Expr, Vec<TextPosition>), QueryError> {
-    let mut parser = Parser::new(text)?;
+pub(super) fn parse_with_positions(text: &str) -> Result<(Expr, Vec<TextPosition>), QueryError> {
+    let mut parser = LogQlParser::new(text)?;
     let expr = parser.expr()?;
     let expected = match &expr {
         Expr::Logs(_) => "a stage or the end of the query",
@@ -53,7 +53,7 @@ pub(super) fn parse_placed(text: &str) -> Result<(Expr, Vec<TextPosition>), Quer
 
 /// Parses a bare stream selector, as used by `/series` and `/labels`. Here `{}` is allowed and selects all streams.
 pub fn parse_selector(text: &str) -> Result<Vec<Matcher>, QueryError> {
-    let mut parser = Parser::new(text)?;
+    let mut parser = LogQlParser::new(text)?;
     let matchers = parser.matchers()?;
     parser.end("the end of the selector")?;
     Ok(matchers)
@@ -64,11 +64,11 @@ pub fn format_query(text: &str) -> Result<String, QueryError> {
     Ok(parse(text)?.to_string())
 }
 
-impl Parser {
+impl LogQlParser {
     fn new(text: &str) -> Result<Self, QueryError> {
         if text.len() > QUERY_TEXT_BYTES_MAX {
             let cause = ParseCause::TooLong { bytes: text.len(), max: QUERY_TEXT_BYTES_MAX };
-            return Err(TextPosition { line: 1, column: 1 }.refuse(cause));
+            return Err(TextPosition { line: 1, column: 1 }.error(cause));
         }
         Ok(Self { tokens: tokens(text), at: 0, nodes: 0, open: 0, regexes: 0, stages: Vec::new() })
     }
@@ -82,7 +82,7 @@ impl Parser {
         &self.tokens[(self.at + 1).min(self.tokens.len() - 1)].0
     }
 
-    fn place(&self) -> TextPosition {
+    fn position(&self) -> TextPosition {
         self.tokens[self.at].1
     }
 
@@ -122,11 +122,11 @@ impl Parser {
 
     /// Returns a syntax error at the next token. If that token is a lexical error, returns that error instead.
     fn expected<T>(&self, expected: &str) -> Result<T, QueryError> {
-        if let Token::Wrong(cause) = self.peek() {
-            return Err(self.place().refuse(cause.clone()));
+        if let Token::Error(cause) = self.peek() {
+            return Err(self.position().error(cause.clone()));
         }
         let cause = ParseCause::Expected { expected: expected.to_owned(), found: self.peek().describe() };
-        Err(self.place().refuse(cause))
+        Err(self.position().error(cause))
     }
 
     fn symbol(&mut self, symbol: &str) -> Result<(), QueryError> {
@@ -159,29 +159,29 @@ impl Parser {
 
     /// Parses an optionally signed number. Consumes nothing if there is none.
     fn signed_number(&mut self) -> Option<f64> {
-        let (number, passed) = match (self.peek_symbol(), self.peek(), self.peek_second()) {
+        let (number, consumed) = match (self.peek_symbol(), self.peek(), self.peek_second()) {
             (_, Token::Number(number), _) => (*number, 1),
             (Some("-"), _, Token::Number(number)) => (-number, 2),
             (Some("+"), _, Token::Number(number)) => (*number, 2),
             (_, _, _) => return None,
         };
-        self.at += passed;
+        self.at += consumed;
         Some(number)
     }
 
     /// Parses an optionally negative duration into nanoseconds. Consumes nothing if there is none.
     fn signed_duration(&mut self) -> Option<i64> {
-        let (duration, passed) = match (self.peek_symbol(), self.peek(), self.peek_second()) {
+        let (duration, consumed) = match (self.peek_symbol(), self.peek(), self.peek_second()) {
             (_, Token::Duration(duration), _) => (*duration, 1),
             (Some("-"), _, Token::Duration(duration)) => (-duration, 2),
             (_, _, _) => return None,
         };
-        self.at += passed;
+        self.at += consumed;
         Some(duration)
     }
 
     /// Parses a non-empty comma-separated list.
-    fn listed<T>(&mut self, item: impl Fn(&mut Self) -> Result<T, QueryError>) -> Result<Vec<T>, QueryError> {
+    fn comma_separated<T>(&mut self, item: impl Fn(&mut Self) -> Result<T, QueryError>) -> Result<Vec<T>, QueryError> {
         let mut items = vec![item(self)?];
         while self.take_symbol(",") {
             items.push(item(self)?);
@@ -191,13 +191,13 @@ impl Parser {
 
     fn count_node(&mut self) -> Result<(), QueryError> {
         self.nodes += 1;
-        self.bounded(self.nodes, "operators and calls")
+        self.check_depth(self.nodes, "operators and calls")
     }
 
     /// Counts an opening parenthesis that was just consumed. Pair this with `close`.
     fn open(&mut self) -> Result<(), QueryError> {
         self.open += 1;
-        self.bounded(self.open, "nested parentheses")
+        self.check_depth(self.open, "nested parentheses")
     }
 
     fn close(&mut self) -> Result<(), QueryError> {
@@ -206,30 +206,30 @@ impl Parser {
         Ok(())
     }
 
-    fn bounded(&self, found: usize, what: &str) -> Result<(), QueryError> {
+    fn check_depth(&self, found: usize, what: &str) -> Result<(), QueryError> {
         if found <= QUERY_DEPTH_MAX {
             return Ok(());
         }
-        Err(self.place().refuse(ParseCause::TooMany { what: what.to_owned(), max: QUERY_DEPTH_MAX }))
+        Err(self.position().error(ParseCause::TooMany { what: what.to_owned(), max: QUERY_DEPTH_MAX }))
     }
 
-    fn count_regex(&mut self, place: TextPosition) -> Result<(), QueryError> {
+    fn count_regex(&mut self, position: TextPosition) -> Result<(), QueryError> {
         self.regexes += 1;
         if self.regexes > QUERY_REGEXES_MAX {
             let what = "regular expressions".to_owned();
-            return Err(place.refuse(ParseCause::TooMany { what, max: QUERY_REGEXES_MAX }));
+            return Err(position.error(ParseCause::TooMany { what, max: QUERY_REGEXES_MAX }));
         }
         Ok(())
     }
 
     /// Parses a line regex. If `captures` is set, it must have a named capture.
     fn regex(&mut self, captures: bool) -> Result<String, QueryError> {
-        let place = self.place();
+        let position = self.position();
         let text = self.string()?;
-        self.count_regex(place)?;
-        let regex = pattern::line_regex(&text).map_err(|error| moved(error, place))?;
+        self.count_regex(position)?;
+        let regex = filters::line_regex(&text).map_err(|error| with_position(error, position))?;
         if captures && regex.group_info().all_names().all(|(_, _, name)| name.is_none()) {
-            return Err(place.refuse(ParseCause::NoCapture));
+            return Err(position.error(ParseCause::NoCapture));
         }
         Ok(text)
     }
@@ -253,6 +253,6 @@ impl Parser {
 }
 
 /// Replaces the position of a parse error.
-pub(super) fn moved(error: QueryError, place: TextPosition) -> QueryError {
-    if let QueryError::Parse { cause, .. } = error { place.refuse(cause) } else { error }
+pub(super) fn with_position(error: QueryError, position: TextPosition) -> QueryError {
+    if let QueryError::Parse { cause, .. } = error { position.error(cause) } else { error }
 }

@@ -5,14 +5,14 @@ use proptest::prelude::*;
 use super::super::ast::*;
 use super::*;
 
-fn refusal(text: &str) -> String {
+fn parse_error(text: &str) -> String {
     parse(text).expect_err(text).to_string()
 }
 
 /// Returns the parse error without its position.
 fn cause(text: &str) -> String {
-    let refusal = refusal(text);
-    refusal.split_once(": ").expect("the error starts with a position").1.to_owned()
+    let parse_error = parse_error(text);
+    parse_error.split_once(": ").expect("the error starts with a position").1.to_owned()
 }
 
 fn stages(text: &str) -> Vec<Stage> {
@@ -193,7 +193,7 @@ fn errors_report_the_position_and_the_expected_input() {
             "1, col 19: syntax error: expected an operator or the end of the query, found \"offset\"",
         ),
     ] {
-        let found = refusal(text);
+        let found = parse_error(text);
         assert!(found.starts_with(&format!("parse error at line {expected}")), "{text}\n  {found}\n  {expected}");
     }
 }
@@ -245,7 +245,7 @@ fn semantically_invalid_queries_are_rejected() {
 #[test]
 fn a_selector_that_matches_only_empty_compatible_values_is_rejected() {
     for text in ["{}", "{a=\"\"}", "{a=~\".*\"}", "{a!=\"x\"}", "rate({a!~\"x\"}[1m])"] {
-        assert!(refusal(text).contains("at least one regexp or equality matcher"), "{text}");
+        assert!(parse_error(text).contains("at least one regexp or equality matcher"), "{text}");
     }
     assert!(parse("{a=~\".+\", b=~\".*\"}").is_ok());
     assert!(parse_selector("{}").unwrap().is_empty());
@@ -254,17 +254,17 @@ fn a_selector_that_matches_only_empty_compatible_values_is_rejected() {
 
 #[test]
 fn depth_length_and_regex_count_are_limited() {
-    assert!(refusal(&"(".repeat(9_000)).contains("too many nested parentheses"));
-    assert!(refusal(&format!("{}{{", "(".repeat(9_000))).contains("too many nested parentheses"));
-    assert!(refusal(&format!("{{a=`b`}} | {}", "(".repeat(9_000))).contains("too many nested parentheses"));
-    assert!(refusal(&"sum(".repeat(4_000)).contains("too many operators"));
-    assert!(refusal(&format!("rate({}", "(".repeat(4_000))).contains("too many nested parentheses"));
-    assert!(refusal(&format!("1{}", "+1".repeat(4_000))).contains("too many operators"));
-    assert!(refusal(&format!("1{}", "^1".repeat(4_000))).contains("too many operators"));
-    assert!(refusal(&format!("{{a=`b`}} | a=1 {}", "or a=1 ".repeat(999))).contains("too many operators"));
-    assert!(refusal(&format!("{{a=\"{}\"}}", "x".repeat(QUERY_TEXT_BYTES_MAX))).contains("bytes"));
-    assert!(refusal(&format!("{{a=\"b\"}}{}", " |~ \"a+\"".repeat(99))).contains("too many regular expressions"));
-    assert!(refusal(&format!("{{a=\"b\"}}{}", " | a=~\"a+\"".repeat(99))).contains("too many regular expressions"));
+    assert!(parse_error(&"(".repeat(9_000)).contains("too many nested parentheses"));
+    assert!(parse_error(&format!("{}{{", "(".repeat(9_000))).contains("too many nested parentheses"));
+    assert!(parse_error(&format!("{{a=`b`}} | {}", "(".repeat(9_000))).contains("too many nested parentheses"));
+    assert!(parse_error(&"sum(".repeat(4_000)).contains("too many operators"));
+    assert!(parse_error(&format!("rate({}", "(".repeat(4_000))).contains("too many nested parentheses"));
+    assert!(parse_error(&format!("1{}", "+1".repeat(4_000))).contains("too many operators"));
+    assert!(parse_error(&format!("1{}", "^1".repeat(4_000))).contains("too many operators"));
+    assert!(parse_error(&format!("{{a=`b`}} | a=1 {}", "or a=1 ".repeat(999))).contains("too many operators"));
+    assert!(parse_error(&format!("{{a=\"{}\"}}", "x".repeat(QUERY_TEXT_BYTES_MAX))).contains("bytes"));
+    assert!(parse_error(&format!("{{a=\"b\"}}{}", " |~ \"a+\"".repeat(99))).contains("too many regular expressions"));
+    assert!(parse_error(&format!("{{a=\"b\"}}{}", " | a=~\"a+\"".repeat(99))).contains("too many regular expressions"));
 }
 
 fn name() -> impl Strategy<Value = String> {
@@ -300,7 +300,7 @@ fn number() -> impl Strategy<Value = f64> {
 }
 
 fn label_filter() -> impl Strategy<Value = LabelFilter> {
-    let op = || prop::sample::select(Compare::ALL.to_vec());
+    let op = || prop::sample::select(CompareOp::ALL.to_vec());
     let leaf = prop_oneof![
         matcher().prop_map(LabelFilter::Text),
         (name(), op(), number()).prop_map(|(name, op, value)| LabelFilter::Number { name, op, value }),
@@ -320,9 +320,9 @@ fn line_filter() -> impl Strategy<Value = LineFilter> {
     let needles = prop::collection::vec((any::<bool>(), text()), 1..3);
     (prop::sample::select(FilterOp::ALL.to_vec()), needles).prop_map(|(op, needles)| {
         let needle = |(ip, text): (bool, String)| match op {
-            FilterOp::Contains | FilterOp::NotContains if ip => Needle::Ip(text),
-            FilterOp::Matches | FilterOp::NotMatches => Needle::Text(regex_syntax::escape(&text)),
-            FilterOp::Contains | FilterOp::NotContains | FilterOp::Pattern | FilterOp::NotPattern => Needle::Text(text),
+            FilterOp::Contains | FilterOp::NotContains if ip => FilterOperand::Ip(text),
+            FilterOp::Matches | FilterOp::NotMatches => FilterOperand::Text(regex_syntax::escape(&text)),
+            FilterOp::Contains | FilterOp::NotContains | FilterOp::Pattern | FilterOp::NotPattern => FilterOperand::Text(text),
         };
         LineFilter { op, alternatives: needles.into_iter().map(needle).collect() }
     })
@@ -344,7 +344,7 @@ fn label_formats() -> impl Strategy<Value = Vec<LabelFormat>> {
 
 fn stage() -> impl Strategy<Value = Stage> {
     let choices = || {
-        let one = prop_oneof![name().prop_map(LabelChoice::Name), matcher().prop_map(LabelChoice::Where)];
+        let one = prop_oneof![name().prop_map(LabelSelection::Name), matcher().prop_map(LabelSelection::Where)];
         prop::collection::vec(one, 1..3)
     };
     prop_oneof![
@@ -378,7 +378,7 @@ fn logs() -> impl Strategy<Value = LogExpr> {
 fn expressible(stages: Vec<Stage>) -> Vec<Stage> {
     let mut kept: Vec<Stage> = Vec::new();
     for stage in stages {
-        let name = matches!(kept.last(), Some(Stage::Drop(list) | Stage::Keep(list)) if matches!(list.last(), Some(LabelChoice::Name(_))));
+        let name = matches!(kept.last(), Some(Stage::Drop(list) | Stage::Keep(list)) if matches!(list.last(), Some(LabelSelection::Name(_))));
         let negative = |filter: &LineFilter| matches!(filter.op, FilterOp::NotContains | FilterOp::NotMatches);
         if !(name && matches!(&stage, Stage::Filter(filter) if negative(filter))) {
             kept.push(stage);
@@ -392,14 +392,14 @@ fn grouping() -> impl Strategy<Value = Grouping> {
 }
 
 fn range() -> impl Strategy<Value = RangeExpr> {
-    let convert = [Convert::Number, Convert::Duration, Convert::DurationSeconds, Convert::Bytes];
+    let convert = [UnwrapConversion::Number, UnwrapConversion::Duration, UnwrapConversion::DurationSeconds, UnwrapConversion::Bytes];
     let unwrap = (name(), prop::sample::select(convert.to_vec()), prop::collection::vec(label_filter(), 0..2))
         .prop_map(|(label, convert, filters)| Unwrap { label, convert, filters });
     let op = prop::sample::select(RangeOp::ALL.to_vec());
     let window = (1..=i64::MAX, prop_oneof![Just(0), -i64::MAX..=i64::MAX]);
     (op, 0.0..2.0_f64, logs(), any::<bool>(), unwrap, window, prop::option::of(grouping())).prop_map(
         |(op, quantile, logs, unwrapped, unwrap, (window, offset), grouping)| {
-            let unwrapped = op.takes_numbers() && (unwrapped || !op.takes_records());
+            let unwrapped = op.allows_unwrap() && (unwrapped || !op.allows_no_unwrap());
             RangeExpr {
                 op,
                 parameter: (op == RangeOp::QuantileOverTime).then_some(quantile),
@@ -419,12 +419,12 @@ fn series(expr: MetricExpr) -> MetricExpr {
 
 fn modifiers() -> impl Strategy<Value = Modifiers> {
     let matching = prop_oneof![
-        Just(Matching::Ignoring(Vec::new())),
-        names().prop_map(Matching::On),
-        names().prop_map(Matching::Ignoring)
+        Just(VectorMatching::Ignoring(Vec::new())),
+        names().prop_map(VectorMatching::On),
+        names().prop_map(VectorMatching::Ignoring)
     ];
     (any::<bool>(), matching, 0..3, names()).prop_map(|(bool_modifier, matching, side, mut labels)| {
-        if let Matching::On(on) = &matching {
+        if let VectorMatching::On(on) = &matching {
             labels.retain(|label| !on.contains(label));
         }
         let cardinality = match side {
@@ -436,7 +436,7 @@ fn modifiers() -> impl Strategy<Value = Modifiers> {
     })
 }
 
-type Modifiers = (bool, Matching, Cardinality);
+type Modifiers = (bool, VectorMatching, Cardinality);
 
 fn binary() -> impl Fn((BinaryOp, Modifiers, MetricExpr, MetricExpr)) -> MetricExpr {
     |(op, (bool_modifier, matching, cardinality), left, right)| {
@@ -483,7 +483,7 @@ fn metric() -> impl Strategy<Value = MetricExpr> {
 }
 
 /// Valid and invalid LogQL tokens.
-const WORDS: [&str; 76] = [
+const TOKENS: [&str; 76] = [
     "{",
     "}",
     "(",
@@ -570,7 +570,7 @@ proptest! {
 
     #[test]
     fn random_tokens_never_panic_and_valid_queries_round_trip(
-        words in prop::collection::vec(prop::sample::select(WORDS.to_vec()), 0..24),
+        words in prop::collection::vec(prop::sample::select(TOKENS.to_vec()), 0..24),
     ) {
         for text in [words.concat(), words.join(" "), format!("{{a=`b`}} {}", words.join(" "))] {
             if let Ok(read) = parse(&text) {

@@ -21,14 +21,14 @@ fn unextracted(name: &str) -> Option<&str> {
 }
 
 /// Returns true if the stored field `name` could appear as one of `names`, with or without the `_extracted` suffix.
-pub fn is_among(names: &[String], name: &str) -> bool {
+pub fn matches_any_name(names: &[String], name: &str) -> bool {
     let name = &*label_name(name);
     names.iter().any(|wanted| wanted == name || unextracted(wanted) == Some(name))
 }
 
 /// Where a label comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum LabelOrigin {
     /// A stream label.
     Stream,
     /// Structured metadata.
@@ -39,7 +39,7 @@ pub enum Origin {
 
 /// The kind of a pipeline error, as reported in `__error__`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Failure {
+pub enum PipelineErrorKind {
     /// The line is not a JSON object.
     Json,
     /// The line is not valid logfmt. Only reported with `--strict`.
@@ -54,7 +54,7 @@ pub enum Failure {
     Limit,
 }
 
-impl Failure {
+impl PipelineErrorKind {
     /// Returns the value of `__error__`.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -70,12 +70,12 @@ impl Failure {
 
 /// The per-record label limit that was exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Full {
+pub(super) enum LabelLimitExceeded {
     Labels,
     Bytes,
 }
 
-impl fmt::Display for Full {
+impl fmt::Display for LabelLimitExceeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Labels => write!(f, "the record has more than {FIELDS_PER_RECORD_MAX} labels"),
@@ -85,42 +85,42 @@ impl fmt::Display for Full {
 }
 
 #[derive(Clone, Debug)]
-struct Field<'a> {
+struct RecordLabel<'a> {
     name: Cow<'a, str>,
     value: Cow<'a, str>,
-    origin: Origin,
+    origin: LabelOrigin,
 }
 
 /// The labels of one record. Stages may set empty values, which filters treat as absent.
 #[derive(Clone, Debug)]
-pub struct Fields<'a> {
+pub struct RecordLabels<'a> {
     /// Sorted by name, without duplicates.
-    fields: Vec<Field<'a>>,
+    fields: Vec<RecordLabel<'a>>,
     labels: &'a Labels,
     metadata: &'a [(&'a str, &'a str)],
     /// The total size of the names and values set by stages.
     parsed_bytes: usize,
     stream_changed: bool,
     /// Names that parsers must not set again, because a stage has already set or removed them.
-    spent: Vec<Cow<'a, str>>,
+    used_names: Vec<Cow<'a, str>>,
 }
 
-impl<'a> Fields<'a> {
+impl<'a> RecordLabels<'a> {
     /// Creates the labels of a stored record.
     pub fn new(labels: &'a Labels, metadata: &'a [(&'a str, &'a str)]) -> Self {
         let field =
-            |(name, value)| Field { name: Cow::Borrowed(name), value: Cow::Borrowed(value), origin: Origin::Stream };
+            |(name, value)| RecordLabel { name: Cow::Borrowed(name), value: Cow::Borrowed(value), origin: LabelOrigin::Stream };
         let mut fields = Self {
             fields: labels.iter().map(field).collect(),
             labels,
             metadata,
             parsed_bytes: 0,
             stream_changed: false,
-            spent: Vec::new(),
+            used_names: Vec::new(),
         };
         for (name, value) in metadata {
-            let name = shown_name(labels, name);
-            fields.put(Field { name, value: Cow::Borrowed(*value), origin: Origin::Metadata });
+            let name = visible_name(labels, name);
+            fields.put(RecordLabel { name, value: Cow::Borrowed(*value), origin: LabelOrigin::Metadata });
         }
         fields
     }
@@ -134,85 +134,85 @@ impl<'a> Fields<'a> {
     }
 
     /// Iterates over names, values and origins, sorted by name.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &str, Origin)> + Clone {
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &str, LabelOrigin)> + Clone {
         self.fields.iter().map(|field| (&*field.name, &*field.value, field.origin))
     }
 
     /// Sets a label, replacing any existing one. Later parsers will not overwrite it.
-    pub fn set(&mut self, name: impl Into<Cow<'a, str>>, value: impl Into<Cow<'a, str>>, origin: Origin) {
-        let field = Field { name: name.into(), value: value.into(), origin };
-        if origin != Origin::Parsed {
-            self.spent.push(field.name.clone());
+    pub fn set(&mut self, name: impl Into<Cow<'a, str>>, value: impl Into<Cow<'a, str>>, origin: LabelOrigin) {
+        let field = RecordLabel { name: name.into(), value: value.into(), origin };
+        if origin != LabelOrigin::Parsed {
+            self.used_names.push(field.name.clone());
         }
         self.put(field);
     }
 
-    fn put(&mut self, field: Field<'a>) {
-        self.count(&field, true);
+    fn put(&mut self, field: RecordLabel<'a>) {
+        self.track(&field, true);
         match self.find(&field.name) {
             Ok(at) => {
                 let old = std::mem::replace(&mut self.fields[at], field);
-                self.count(&old, false);
+                self.track(&old, false);
             }
             Err(at) => self.fields.insert(at, field),
         }
     }
 
     /// Removes a label and returns its value and origin.
-    pub fn remove(&mut self, name: &str) -> Option<(Cow<'a, str>, Origin)> {
+    pub fn remove(&mut self, name: &str) -> Option<(Cow<'a, str>, LabelOrigin)> {
         let at = self.find(name).ok()?;
         let field = self.fields.remove(at);
-        self.count(&field, false);
-        if field.origin == Origin::Parsed {
-            self.spent.push(field.name);
+        self.track(&field, false);
+        if field.origin == LabelOrigin::Parsed {
+            self.used_names.push(field.name);
         }
         Some((field.value, field.origin))
     }
 
-    /// Keeps only the labels for which `stays` returns true.
-    pub(super) fn retain(&mut self, mut stays: impl FnMut(&str, &str) -> bool) {
+    /// Keeps only the labels for which `keep` returns true.
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(&str, &str) -> bool) {
         for field in std::mem::take(&mut self.fields) {
-            if stays(&field.name, &field.value) {
+            if keep(&field.name, &field.value) {
                 self.fields.push(field);
             } else {
-                self.count(&field, false);
-                if field.origin == Origin::Parsed {
-                    self.spent.push(field.name);
+                self.track(&field, false);
+                if field.origin == LabelOrigin::Parsed {
+                    self.used_names.push(field.name);
                 }
             }
         }
     }
 
-    /// Updates the size and change tracking for a field that is added (`comes`) or removed.
-    fn count(&mut self, field: &Field<'_>, comes: bool) {
+    /// Updates the size and change tracking for a field that is added (`is_added`) or removed.
+    fn track(&mut self, field: &RecordLabel<'_>, is_added: bool) {
         let bytes = field.name.len() + field.value.len();
         match field.origin {
-            Origin::Stream => self.stream_changed = true,
-            Origin::Metadata => {}
-            Origin::Parsed if comes => self.parsed_bytes += bytes,
-            Origin::Parsed => self.parsed_bytes -= bytes,
+            LabelOrigin::Stream => self.stream_changed = true,
+            LabelOrigin::Metadata => {}
+            LabelOrigin::Parsed if is_added => self.parsed_bytes += bytes,
+            LabelOrigin::Parsed => self.parsed_bytes -= bytes,
         }
     }
 
     /// Sets a label extracted by a parser, unless a stage has already set that name. The first value wins, even across parsers.
-    pub(super) fn extract(&mut self, name: Cow<'a, str>, value: Cow<'a, str>) -> Result<(), Full> {
+    pub(super) fn extract(&mut self, name: Cow<'a, str>, value: Cow<'a, str>) -> Result<(), LabelLimitExceeded> {
         let name = if self.is_taken(&name) && !mutant!(ExtractedOverStored) { extracted(&name) } else { name };
-        let parsed = self.find(&name).is_ok_and(|at| self.fields[at].origin == Origin::Parsed);
-        if parsed || self.spent.contains(&name) {
+        let parsed = self.find(&name).is_ok_and(|at| self.fields[at].origin == LabelOrigin::Parsed);
+        if parsed || self.used_names.contains(&name) {
             return Ok(());
         }
-        self.room_for(&name, &value)?;
-        self.set(name, value, Origin::Parsed);
+        self.check_limits(&name, &value)?;
+        self.set(name, value, LabelOrigin::Parsed);
         Ok(())
     }
 
     /// Checks that another label fits within the per-record limits.
-    pub(super) fn room_for(&self, name: &str, value: &str) -> Result<(), Full> {
+    pub(super) fn check_limits(&self, name: &str, value: &str) -> Result<(), LabelLimitExceeded> {
         if self.fields.len() >= FIELDS_PER_RECORD_MAX {
-            return Err(Full::Labels);
+            return Err(LabelLimitExceeded::Labels);
         }
         let bytes = self.parsed_bytes + name.len() + value.len();
-        if bytes > FIELD_BYTES_PER_RECORD_MAX { Err(Full::Bytes) } else { Ok(()) }
+        if bytes > FIELD_BYTES_PER_RECORD_MAX { Err(LabelLimitExceeded::Bytes) } else { Ok(()) }
     }
 
     /// Returns true if the name is used by a stored label or reserved for errors.
@@ -227,10 +227,10 @@ impl<'a> Fields<'a> {
     }
 
     /// Sets the error labels, replacing any earlier error.
-    pub(super) fn fail(&mut self, failure: Failure, mut details: String) {
+    pub(super) fn set_error(&mut self, failure: PipelineErrorKind, mut details: String) {
         details.truncate(details.floor_char_boundary(ERROR_DETAILS_BYTES_MAX));
-        self.set(ERROR, failure.as_str(), Origin::Parsed);
-        self.set(ERROR_DETAILS, details, Origin::Parsed);
+        self.set(ERROR, failure.as_str(), LabelOrigin::Parsed);
+        self.set(ERROR_DETAILS, details, LabelOrigin::Parsed);
     }
 
     /// Returns the value of `__error__`, if set.
@@ -239,29 +239,29 @@ impl<'a> Fields<'a> {
     }
 
     /// Returns all non-empty labels as one set.
-    pub fn folded(&self) -> Labels {
+    pub fn to_labels(&self) -> Labels {
         Labels::new(self.iter().map(|(name, value, _)| (name, value)))
     }
 
     /// Returns the stream labels if a stage has changed them.
     pub fn stream(&self) -> Option<Labels> {
-        self.stream_changed.then(|| Labels::new(self.of(Origin::Stream)))
+        self.stream_changed.then(|| Labels::new(self.with_origin(LabelOrigin::Stream)))
     }
 
     /// Iterates over the labels of one origin, sorted by name.
-    pub fn of(&self, origin: Origin) -> impl Iterator<Item = (&str, &str)> + Clone {
+    pub fn with_origin(&self, origin: LabelOrigin) -> impl Iterator<Item = (&str, &str)> + Clone {
         self.iter().filter(move |(.., of)| *of == origin).map(|(name, value, _)| (name, value))
     }
 }
 
 /// Returns the name under which a metadata field appears in queries and results, given the stream's labels.
-pub fn shown_name<'a>(labels: &Labels, name: &'a str) -> Cow<'a, str> {
+pub fn visible_name<'a>(labels: &Labels, name: &'a str) -> Cow<'a, str> {
     let name = label_name(name);
     if labels.get(&name).is_some() { extracted(&name) } else { name }
 }
 
 /// Like [`label_name`], but reuses an owned key that is already a valid name.
-pub(super) fn named(key: Cow<'_, str>) -> Cow<'_, str> {
+pub(super) fn into_label_name(key: Cow<'_, str>) -> Cow<'_, str> {
     match key {
         Cow::Borrowed(key) => label_name(key),
         Cow::Owned(key) => {

@@ -4,51 +4,51 @@ use std::borrow::Cow;
 
 use memchr::{memchr2_iter, memmem};
 
-use super::Processed;
-use super::fields::{ERROR, ERROR_DETAILS, Failure, Fields, Origin};
-use crate::ast::{LabelChoice, LabelFormat, LabelSource};
+use super::ProcessedRecord;
+use super::fields::{ERROR, ERROR_DETAILS, PipelineErrorKind, RecordLabels, LabelOrigin};
+use crate::ast::{LabelSelection, LabelFormat, LabelSource};
 use crate::error::QueryError;
-use crate::pattern::{LabelPattern, refuse_text};
-use crate::template::{Context, Template};
+use crate::filters::{LabelPattern, invalid_argument};
+use crate::template::{TemplateContext, Template};
 
 fn template(text: &str) -> Result<Template, QueryError> {
-    Template::new(text).map_err(|why| refuse_text("template", text, why))
+    Template::new(text).map_err(|why| invalid_argument("template", text, why))
 }
 
 /// Renders a template for a record. On failure, sets the error labels and returns `None`.
-fn rendered(template: &Template, timestamp: i64, record: &mut Processed<'_>) -> Option<String> {
+fn rendered(template: &Template, timestamp: i64, record: &mut ProcessedRecord<'_>) -> Option<String> {
     let lookup = |name: &str| record.fields.get(name);
-    let text = template.render(&Context { line: &record.line, timestamp, lookup: &lookup });
+    let text = template.render(&TemplateContext { line: &record.line, timestamp, lookup: &lookup });
     match text {
         Ok(text) => Some(text),
         Err(why) => {
-            record.fields.fail(Failure::Template, why.to_string());
+            record.fields.set_error(PipelineErrorKind::Template, why.to_string());
             None
         }
     }
 }
 
 /// The `| line_format` stage. If the template fails, the line is unchanged.
-pub(super) struct LineWriter(Template);
+pub(super) struct LineFormatter(Template);
 
-impl LineWriter {
+impl LineFormatter {
     /// Returns a parse error if the template is invalid.
     pub(super) fn new(text: &str) -> Result<Self, QueryError> {
         template(text).map(Self)
     }
 
     pub(super) fn regexes(&self) -> usize {
-        self.0.regexes()
+        self.0.regex_count()
     }
 
-    pub(super) fn write(&self, timestamp: i64, record: &mut Processed<'_>) {
+    pub(super) fn write(&self, timestamp: i64, record: &mut ProcessedRecord<'_>) {
         if let Some(line) = rendered(&self.0, timestamp, record) {
             record.line = Cow::Owned(line);
         }
     }
 }
 
-enum Source {
+enum CompiledLabelSource {
     /// Renames the given label.
     Rename(String),
     Template(Template),
@@ -56,15 +56,15 @@ enum Source {
 
 /// The `| label_format` stage. Assignments run from left to right and see the results of earlier ones. If a template fails, its label is
 /// unchanged.
-pub(super) struct LabelWriter(Vec<(String, Source)>);
+pub(super) struct LabelFormatter(Vec<(String, CompiledLabelSource)>);
 
-impl LabelWriter {
+impl LabelFormatter {
     /// Returns a parse error if a template is invalid.
     pub(super) fn new(formats: &[LabelFormat]) -> Result<Self, QueryError> {
         let writer = |format: &LabelFormat| {
             let source = match &format.source {
-                LabelSource::Rename(from) => Source::Rename(from.clone()),
-                LabelSource::Template(text) => Source::Template(template(text)?),
+                LabelSource::Rename(from) => CompiledLabelSource::Rename(from.clone()),
+                LabelSource::Template(text) => CompiledLabelSource::Template(template(text)?),
             };
             Ok((format.label.clone(), source))
         };
@@ -72,26 +72,26 @@ impl LabelWriter {
     }
 
     pub(super) fn regexes(&self) -> usize {
-        let regexes = |(_, source): &(String, Source)| match source {
-            Source::Rename(_) => 0,
-            Source::Template(template) => template.regexes(),
+        let regexes = |(_, source): &(String, CompiledLabelSource)| match source {
+            CompiledLabelSource::Rename(_) => 0,
+            CompiledLabelSource::Template(template) => template.regex_count(),
         };
         self.0.iter().map(regexes).sum()
     }
 
-    pub(super) fn write<'a>(&'a self, timestamp: i64, record: &mut Processed<'a>) {
+    pub(super) fn write<'a>(&'a self, timestamp: i64, record: &mut ProcessedRecord<'a>) {
         for (label, source) in &self.0 {
             match source {
-                Source::Rename(from) => {
+                CompiledLabelSource::Rename(from) => {
                     if let Some((value, _)) = record.fields.remove(from) {
-                        record.fields.set(label, value, Origin::Parsed);
+                        record.fields.set(label, value, LabelOrigin::Parsed);
                     }
                 }
-                Source::Template(template) => {
+                CompiledLabelSource::Template(template) => {
                     let Some(value) = rendered(template, timestamp, record) else { continue };
-                    match record.fields.room_for(label, &value) {
-                        Ok(()) => record.fields.set(label, value, Origin::Parsed),
-                        Err(full) => record.fields.fail(Failure::Limit, full.to_string()),
+                    match record.fields.check_limits(label, &value) {
+                        Ok(()) => record.fields.set(label, value, LabelOrigin::Parsed),
+                        Err(full) => record.fields.set_error(PipelineErrorKind::Limit, full.to_string()),
                     }
                 }
             }
@@ -100,29 +100,29 @@ impl LabelWriter {
 }
 
 /// The `| keep` and `| drop` stages. `keep` never removes `__error__` or `__error_details__`.
-pub(super) struct Keep {
+pub(super) struct KeepOrDropStage {
     choices: Vec<(String, Option<LabelPattern>)>,
-    chosen_stay: bool,
+    is_keep: bool,
 }
 
-impl Keep {
-    /// Compiles `| keep` if `chosen_stay` is true, and `| drop` otherwise. Returns a parse error if a regex is invalid.
-    pub(super) fn new(choices: &[LabelChoice], chosen_stay: bool) -> Result<Self, QueryError> {
-        let choice = |choice: &LabelChoice| match choice {
-            LabelChoice::Name(name) => Ok((name.clone(), None)),
-            LabelChoice::Where(matcher) => Ok((matcher.name.clone(), Some(LabelPattern::new(matcher)?))),
+impl KeepOrDropStage {
+    /// Compiles `| keep` if `is_keep` is true, and `| drop` otherwise. Returns a parse error if a regex is invalid.
+    pub(super) fn new(choices: &[LabelSelection], is_keep: bool) -> Result<Self, QueryError> {
+        let choice = |choice: &LabelSelection| match choice {
+            LabelSelection::Name(name) => Ok((name.clone(), None)),
+            LabelSelection::Where(matcher) => Ok((matcher.name.clone(), Some(LabelPattern::new(matcher)?))),
         };
-        Ok(Self { choices: choices.iter().map(choice).collect::<Result<_, _>>()?, chosen_stay })
+        Ok(Self { choices: choices.iter().map(choice).collect::<Result<_, _>>()?, is_keep })
     }
 
-    pub(super) fn apply(&self, fields: &mut Fields<'_>) {
+    pub(super) fn apply(&self, fields: &mut RecordLabels<'_>) {
         let chosen = |name: &str, value: &str| {
             let fits = |pattern: &Option<LabelPattern>| pattern.as_ref().is_none_or(|pattern| pattern.matches(value));
             self.choices.iter().any(|(chosen, pattern)| chosen == name && fits(pattern))
         };
         fields.retain(|name, value| {
-            let stays = self.chosen_stay && (name == ERROR || name == ERROR_DETAILS);
-            stays || chosen(name, value) == self.chosen_stay
+            let stays = self.is_keep && (name == ERROR || name == ERROR_DETAILS);
+            stays || chosen(name, value) == self.is_keep
         });
     }
 }

@@ -11,15 +11,15 @@ use memchr::memchr2;
 use millpond_base::label::{label_name, push_label_name};
 use millpond_base::limits::{FIELD_BYTES_PER_RECORD_MAX, FIELDS_PER_RECORD_MAX, JSON_DEPTH_MAX};
 
-use super::fields::{Full, named};
-use super::{Broken, Failure, Found, Parser};
+use super::fields::{LabelLimitExceeded, into_label_name};
+use super::{LineParseError, PipelineErrorKind, LabelSink, LineParser};
 use crate::ast::Extraction;
 use crate::error::QueryError;
-use crate::pattern::refuse_text;
+use crate::filters::invalid_argument;
 
 /// A JSON value.
 #[derive(Debug, PartialEq)]
-pub(super) enum Value<'a> {
+pub(super) enum JsonValue<'a> {
     /// An unescaped string.
     Text(Cow<'a, str>),
     /// The source text of a number or boolean.
@@ -30,7 +30,7 @@ pub(super) enum Value<'a> {
 }
 
 /// A streaming JSON reader.
-pub(super) struct Reader<'a> {
+pub(super) struct JsonReader<'a> {
     text: &'a str,
     at: usize,
     depth: usize,
@@ -38,9 +38,9 @@ pub(super) struct Reader<'a> {
     lenient: bool,
 }
 
-type Read<T> = Result<T, Broken>;
+type JsonResult<T> = Result<T, LineParseError>;
 
-impl<'a> Reader<'a> {
+impl<'a> JsonReader<'a> {
     pub(super) fn new(text: &'a str) -> Self {
         Self { text, at: 0, depth: 0, lenient: false }
     }
@@ -49,13 +49,13 @@ impl<'a> Reader<'a> {
         &self.text.as_bytes()[self.at..]
     }
 
-    fn expected<T>(&self, what: &str) -> Read<T> {
+    fn expected<T>(&self, what: &str) -> JsonResult<T> {
         let found = match self.text[self.at..].chars().next() {
             Some(character) => format!("{character:?}"),
             None => "the end".to_owned(),
         };
         let details = format!("expected {what}, found {found} at byte {}", self.at);
-        Err(Broken { failure: Failure::Json, details })
+        Err(LineParseError { failure: PipelineErrorKind::Json, details })
     }
 
     /// Skips whitespace and returns the next byte without consuming it.
@@ -65,7 +65,7 @@ impl<'a> Reader<'a> {
         self.rest().first().copied()
     }
 
-    fn take(&mut self, byte: u8, what: &str) -> Read<()> {
+    fn take(&mut self, byte: u8, what: &str) -> JsonResult<()> {
         if self.peek() != Some(byte) {
             return self.expected(what);
         }
@@ -74,36 +74,36 @@ impl<'a> Reader<'a> {
     }
 
     /// Checks that only whitespace remains.
-    pub(super) fn end(&mut self) -> Read<()> {
+    pub(super) fn end(&mut self) -> JsonResult<()> {
         if self.peek().is_some() { self.expected("the end of the line") } else { Ok(()) }
     }
 
     /// Reads a value of any type.
-    pub(super) fn value(&mut self) -> Read<Value<'a>> {
+    pub(super) fn value(&mut self) -> JsonResult<JsonValue<'a>> {
         match self.peek() {
-            Some(b'"') => Ok(Value::Text(self.string()?)),
+            Some(b'"') => Ok(JsonValue::Text(self.string()?)),
             Some(b'{') => {
                 let start = self.at;
                 self.object(&mut |reader, _| reader.value().map(|_| ()))?;
-                Ok(Value::Nested(&self.text[start..self.at]))
+                Ok(JsonValue::Nested(&self.text[start..self.at]))
             }
             Some(b'[') => {
                 let start = self.at;
                 self.array(&mut |reader, _| reader.value().map(|_| ()))?;
-                Ok(Value::Nested(&self.text[start..self.at]))
+                Ok(JsonValue::Nested(&self.text[start..self.at]))
             }
-            Some(b't') => self.word("true").map(Value::Plain),
-            Some(b'f') => self.word("false").map(Value::Plain),
-            Some(b'n') => self.word("null").map(|_| Value::Null),
-            Some(b'-' | b'0'..=b'9') => self.number().map(Value::Plain),
+            Some(b't') => self.word("true").map(JsonValue::Plain),
+            Some(b'f') => self.word("false").map(JsonValue::Plain),
+            Some(b'n') => self.word("null").map(|_| JsonValue::Null),
+            Some(b'-' | b'0'..=b'9') => self.number().map(JsonValue::Plain),
             Some(_) | None => self.expected("a value"),
         }
     }
 
     /// Reads an object. `each` is called with each key and must read its value.
-    pub(super) fn object(&mut self, each: &mut dyn FnMut(&mut Self, Cow<'a, str>) -> Read<()>) -> Read<()> {
+    pub(super) fn object(&mut self, each: &mut dyn FnMut(&mut Self, Cow<'a, str>) -> JsonResult<()>) -> JsonResult<()> {
         self.take(b'{', "an object")?;
-        self.deeper()?;
+        self.enter_nested()?;
         if self.peek() == Some(b'}') {
             return self.close();
         }
@@ -123,9 +123,9 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads an array. `each` is called with each index and must read the item.
-    fn array(&mut self, each: &mut dyn FnMut(&mut Self, usize) -> Read<()>) -> Read<()> {
+    fn array(&mut self, each: &mut dyn FnMut(&mut Self, usize) -> JsonResult<()>) -> JsonResult<()> {
         self.take(b'[', "an array")?;
-        self.deeper()?;
+        self.enter_nested()?;
         if self.peek() == Some(b']') {
             return self.close();
         }
@@ -140,22 +140,22 @@ impl<'a> Reader<'a> {
         self.close()
     }
 
-    fn deeper(&mut self) -> Read<()> {
+    fn enter_nested(&mut self) -> JsonResult<()> {
         self.depth += 1;
         if self.depth > JSON_DEPTH_MAX {
             let details = format!("more than {JSON_DEPTH_MAX} levels of nesting");
-            return Err(Broken { failure: Failure::Json, details });
+            return Err(LineParseError { failure: PipelineErrorKind::Json, details });
         }
         Ok(())
     }
 
-    fn close(&mut self) -> Read<()> {
+    fn close(&mut self) -> JsonResult<()> {
         self.at += 1;
         self.depth -= 1;
         Ok(())
     }
 
-    fn word(&mut self, word: &str) -> Read<&'a str> {
+    fn word(&mut self, word: &str) -> JsonResult<&'a str> {
         if !self.rest().starts_with(word.as_bytes()) {
             return self.expected("a value");
         }
@@ -164,7 +164,7 @@ impl<'a> Reader<'a> {
         Ok(&self.text[start..self.at])
     }
 
-    fn number(&mut self) -> Read<&'a str> {
+    fn number(&mut self) -> JsonResult<&'a str> {
         let start = self.at;
         self.skip(b"-");
         match self.rest().first() {
@@ -188,14 +188,14 @@ impl<'a> Reader<'a> {
         found
     }
 
-    fn digits(&mut self) -> Read<()> {
+    fn digits(&mut self) -> JsonResult<()> {
         let digits = self.rest().iter().take_while(|byte| byte.is_ascii_digit()).count();
         self.at += digits;
         if digits == 0 { self.expected("a digit") } else { Ok(()) }
     }
 
     /// Reads a string, starting at its opening quote.
-    fn string(&mut self) -> Read<Cow<'a, str>> {
+    fn string(&mut self) -> JsonResult<Cow<'a, str>> {
         self.at += 1;
         let mut unescaped: Option<String> = None;
         loop {
@@ -224,7 +224,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads an escape sequence, starting at its backslash. An unpaired surrogate becomes U+FFFD.
-    fn escape(&mut self) -> Read<char> {
+    fn escape(&mut self) -> JsonResult<char> {
         self.at += 1;
         let character = match self.rest().first() {
             Some(b'u') => return self.unicode(),
@@ -240,7 +240,7 @@ impl<'a> Reader<'a> {
         Ok(character)
     }
 
-    fn unicode(&mut self) -> Read<char> {
+    fn unicode(&mut self) -> JsonResult<char> {
         self.at += 1;
         let first = self.hex()?;
         if !(0xd800..0xdc00).contains(&first) || !self.rest().starts_with(b"\\u") {
@@ -257,7 +257,7 @@ impl<'a> Reader<'a> {
         Ok(char::from_u32(pair).expect("a surrogate pair encodes a valid character"))
     }
 
-    fn hex(&mut self) -> Read<u32> {
+    fn hex(&mut self) -> JsonResult<u32> {
         let digits = self.rest().get(..4).filter(|digits| digits.iter().all(u8::is_ascii_hexdigit));
         let Some(digits) = digits else { return self.expected("four hexadecimal digits") };
         self.at += 4;
@@ -269,56 +269,56 @@ impl<'a> Reader<'a> {
 
 /// Unescapes a quoted string. Returns `None` if it has an invalid JSON escape.
 pub(super) fn unescaped(quoted: &str) -> Option<Cow<'_, str>> {
-    Reader { text: quoted, at: 0, depth: 0, lenient: true }.string().ok()
+    JsonReader { text: quoted, at: 0, depth: 0, lenient: true }.string().ok()
 }
 
 /// An object key or array index in a path.
 #[derive(Debug, PartialEq)]
 enum PathStep {
     Key(String),
-    Position(usize),
+    Index(usize),
 }
 
 /// A JSON path such as `a.b[0]["c d"]`.
 #[derive(Debug, PartialEq)]
-struct Path(Vec<PathStep>);
+struct JsonPath(Vec<PathStep>);
 
-impl Path {
+impl JsonPath {
     fn new(text: &str) -> Result<Self, QueryError> {
-        let refuse = |why: &str| refuse_text("JSON path", text, why);
+        let invalid = |why: &str| invalid_argument("JSON path", text, why);
         let mut parts = Vec::new();
         let mut rest = text;
         loop {
             if let Some(inner) = rest.strip_prefix('[') {
-                let mut reader = Reader::new(inner);
-                let value = reader.value().map_err(|error| refuse(&error.details))?;
+                let mut reader = JsonReader::new(inner);
+                let value = reader.value().map_err(|error| invalid(&error.details))?;
                 let part = match value {
-                    Value::Text(key) => PathStep::Key(key.into_owned()),
-                    Value::Plain(number) => {
-                        PathStep::Position(number.parse().map_err(|_| refuse("invalid array index"))?)
+                    JsonValue::Text(key) => PathStep::Key(key.into_owned()),
+                    JsonValue::Plain(number) => {
+                        PathStep::Index(number.parse().map_err(|_| invalid("invalid array index"))?)
                     }
-                    Value::Null | Value::Nested(_) => {
-                        return Err(refuse("expected a quoted key or an array index in brackets"));
+                    JsonValue::Null | JsonValue::Nested(_) => {
+                        return Err(invalid("expected a quoted key or an array index in brackets"));
                     }
                 };
                 parts.push(part);
-                reader.take(b']', "\"]\"").map_err(|error| refuse(&error.details))?;
+                reader.take(b']', "\"]\"").map_err(|error| invalid(&error.details))?;
                 rest = &inner[reader.at..];
             } else {
                 let key = if parts.is_empty() {
                     rest
                 } else {
-                    rest.strip_prefix('.').ok_or_else(|| refuse("expected \".\" or \"[\" between path elements"))?
+                    rest.strip_prefix('.').ok_or_else(|| invalid("expected \".\" or \"[\" between path elements"))?
                 };
                 let end = key.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(key.len());
                 if end == 0 || key.starts_with(|first: char| first.is_ascii_digit()) {
-                    return Err(refuse("expected a key"));
+                    return Err(invalid("expected a key"));
                 }
                 parts.push(PathStep::Key(key[..end].to_owned()));
                 rest = &key[end..];
             }
             if parts.len() > JSON_DEPTH_MAX {
-                return Err(refuse("too many path elements"));
+                return Err(invalid("too many path elements"));
             }
             if rest.is_empty() {
                 return Ok(Self(parts));
@@ -327,11 +327,11 @@ impl Path {
     }
 
     /// Returns the value at the path, if any.
-    fn find<'a>(parts: &[PathStep], reader: &mut Reader<'a>) -> Read<Option<Value<'a>>> {
+    fn find<'a>(parts: &[PathStep], reader: &mut JsonReader<'a>) -> JsonResult<Option<JsonValue<'a>>> {
         let Some((part, rest)) = parts.split_first() else { return reader.value().map(Some) };
         let mut found = None;
         let mut met = false;
-        let mut visit = |reader: &mut Reader<'a>, here: bool| {
+        let mut visit = |reader: &mut JsonReader<'a>, here: bool| {
             if here && !met {
                 met = true;
                 found = Self::find(rest, reader)?;
@@ -342,8 +342,8 @@ impl Path {
         };
         let read = match (part, reader.peek()) {
             (PathStep::Key(wanted), Some(b'{')) => reader.object(&mut |reader, key| visit(reader, key == *wanted)),
-            (PathStep::Position(wanted), Some(b'[')) => reader.array(&mut |reader, at| visit(reader, at == *wanted)),
-            (PathStep::Key(_) | PathStep::Position(_), _) => reader.value().map(|_| ()),
+            (PathStep::Index(wanted), Some(b'[')) => reader.array(&mut |reader, at| visit(reader, at == *wanted)),
+            (PathStep::Key(_) | PathStep::Index(_), _) => reader.value().map(|_| ()),
         };
         // Ignore syntax errors after the value.
         if found.is_none() { read.map(|()| None) } else { Ok(found) }
@@ -351,31 +351,31 @@ impl Path {
 }
 
 /// The `| json` stage, with or without paths.
-pub(super) struct Json(Vec<(String, Path)>);
+pub(super) struct JsonParser(Vec<(String, JsonPath)>);
 
-impl Json {
+impl JsonParser {
     /// Returns a parse error if a path is invalid.
     pub(super) fn new(extractions: &[Extraction]) -> Result<Self, QueryError> {
-        let path = |extraction: &Extraction| Ok((extraction.label.clone(), Path::new(&extraction.expression)?));
+        let path = |extraction: &Extraction| Ok((extraction.label.clone(), JsonPath::new(&extraction.expression)?));
         extractions.iter().map(path).collect::<Result<_, _>>().map(Self)
     }
 }
 
-impl Parser for Json {
-    fn parse<'l>(&'l self, line: &'l str, found: Found<'_, 'l>) -> Result<(), Broken> {
+impl LineParser for JsonParser {
+    fn parse<'l>(&'l self, line: &'l str, found: LabelSink<'_, 'l>) -> Result<(), LineParseError> {
         if self.0.is_empty() {
             return flatten(line, found);
         }
-        for (label, Path(path)) in &self.0 {
-            let mut reader = Reader::new(line);
+        for (label, JsonPath(path)) in &self.0 {
+            let mut reader = JsonReader::new(line);
             if !matches!(reader.peek(), Some(b'{' | b'[')) {
                 return reader.expected("an object");
             }
-            let value = Path::find(path, &mut reader)?;
+            let value = JsonPath::find(path, &mut reader)?;
             let value = match value {
-                Some(Value::Text(text)) => text,
-                Some(Value::Plain(text) | Value::Nested(text)) => Cow::Borrowed(text),
-                Some(Value::Null) | None => continue,
+                Some(JsonValue::Text(text)) => text,
+                Some(JsonValue::Plain(text) | JsonValue::Nested(text)) => Cow::Borrowed(text),
+                Some(JsonValue::Null) | None => continue,
             };
             found(Cow::Borrowed(label), value)?;
         }
@@ -385,7 +385,7 @@ impl Parser for Json {
 
 /// The scalars collected while flattening an object.
 #[derive(Default)]
-struct Flat<'l> {
+struct FlattenedObject<'l> {
     scalars: Vec<(Cow<'l, str>, Cow<'l, str>)>,
     bytes: usize,
     /// The flattened name of the current object. Empty at the top level.
@@ -393,9 +393,9 @@ struct Flat<'l> {
 }
 
 /// Extracts the scalars of an object, joining nested keys with `_`. Skips arrays and `null`.
-fn flatten<'l>(line: &'l str, found: Found<'_, 'l>) -> Result<(), Broken> {
-    let mut flat = Flat::default();
-    let mut reader = Reader::new(line);
+fn flatten<'l>(line: &'l str, found: LabelSink<'_, 'l>) -> Result<(), LineParseError> {
+    let mut flat = FlattenedObject::default();
+    let mut reader = JsonReader::new(line);
     reader.object(&mut |reader, key| match reader.peek() {
         Some(b'{') => {
             flat.prefix.push_str(&label_name(&key));
@@ -403,7 +403,7 @@ fn flatten<'l>(line: &'l str, found: Found<'_, 'l>) -> Result<(), Broken> {
             flat.prefix.clear();
             Ok(())
         }
-        Some(_) | None => flat.add(named(key), reader.value()?),
+        Some(_) | None => flat.add(into_label_name(key), reader.value()?),
     })?;
     flat.scalars.into_iter().try_for_each(|(name, value)| Ok(found(name, value)?))
 }
@@ -411,12 +411,12 @@ fn flatten<'l>(line: &'l str, found: Found<'_, 'l>) -> Result<(), Broken> {
 /// Maps each label that a plain `| json` would extract to its JSON path. Stops at the first syntax error.
 pub(crate) fn paths(line: &str) -> BTreeMap<String, Vec<String>> {
     type Paths = BTreeMap<String, Vec<String>>;
-    fn walk(reader: &mut Reader<'_>, path: &mut Vec<String>, paths: &mut Paths) -> Read<()> {
+    fn walk(reader: &mut JsonReader<'_>, path: &mut Vec<String>, paths: &mut Paths) -> JsonResult<()> {
         reader.object(&mut |reader, key| {
             path.push(key.into_owned());
             if reader.peek() == Some(b'{') {
                 walk(reader, path, paths)?;
-            } else if !matches!(reader.value()?, Value::Null | Value::Nested(_)) {
+            } else if !matches!(reader.value()?, JsonValue::Null | JsonValue::Nested(_)) {
                 paths.entry(label_name(&path.join("_")).into_owned()).or_insert_with(|| path.clone());
             }
             path.pop();
@@ -425,12 +425,12 @@ pub(crate) fn paths(line: &str) -> BTreeMap<String, Vec<String>> {
     }
     let mut paths = Paths::new();
     // On a syntax error, keep the paths found so far.
-    let _ = walk(&mut Reader::new(line), &mut Vec::new(), &mut paths);
+    let _ = walk(&mut JsonReader::new(line), &mut Vec::new(), &mut paths);
     paths
 }
 
-impl<'l> Flat<'l> {
-    fn nested(&mut self, reader: &mut Reader<'l>) -> Read<()> {
+impl<'l> FlattenedObject<'l> {
+    fn nested(&mut self, reader: &mut JsonReader<'l>) -> JsonResult<()> {
         reader.object(&mut |reader, key| {
             let end = self.prefix.len();
             self.prefix.push('_');
@@ -439,7 +439,7 @@ impl<'l> Flat<'l> {
                 Some(b'{') => self.nested(reader)?,
                 Some(_) | None => {
                     let value = reader.value()?;
-                    if !matches!(value, Value::Null | Value::Nested(_)) {
+                    if !matches!(value, JsonValue::Null | JsonValue::Nested(_)) {
                         self.add(Cow::Owned(self.prefix.clone()), value)?;
                     }
                 }
@@ -450,21 +450,21 @@ impl<'l> Flat<'l> {
     }
 
     /// Adds a scalar. Checks the per-record limits as it goes, to bound memory use.
-    fn add(&mut self, name: Cow<'l, str>, value: Value<'l>) -> Read<()> {
+    fn add(&mut self, name: Cow<'l, str>, value: JsonValue<'l>) -> JsonResult<()> {
         let value = match value {
-            Value::Text(text) => text,
-            Value::Plain(text) => Cow::Borrowed(text),
-            Value::Null | Value::Nested(_) => return Ok(()),
+            JsonValue::Text(text) => text,
+            JsonValue::Plain(text) => Cow::Borrowed(text),
+            JsonValue::Null | JsonValue::Nested(_) => return Ok(()),
         };
         if name.is_empty() {
             return Ok(());
         }
         self.bytes += name.len() + value.len();
         if self.bytes > FIELD_BYTES_PER_RECORD_MAX {
-            return Err(Full::Bytes.into());
+            return Err(LabelLimitExceeded::Bytes.into());
         }
         if self.scalars.len() >= FIELDS_PER_RECORD_MAX {
-            return Err(Full::Labels.into());
+            return Err(LabelLimitExceeded::Labels.into());
         }
         self.scalars.push((name, value));
         Ok(())

@@ -3,15 +3,15 @@
 //! If a value cannot be converted, the record passes and `__error__` is set, unless it is already set. In non-string comparisons, a record
 //! whose label is missing or empty does not pass.
 
-use super::fields::{ERROR, ERROR_DETAILS, Failure, Fields};
-use crate::ast::{Compare, LabelFilter, MatchOp};
+use super::fields::{ERROR, ERROR_DETAILS, PipelineErrorKind, RecordLabels};
+use crate::ast::{CompareOp, LabelFilter, MatchOp};
 use crate::error::QueryError;
 use crate::ip::IpRange;
-use crate::pattern::{LabelPattern, refuse_text};
+use crate::filters::{LabelPattern, invalid_argument};
 use crate::quantity;
 
 /// A compiled label filter.
-pub(super) enum LabelCondition {
+pub(super) enum CompiledLabelFilter {
     /// `=~""`, which matches every record. Dashboards produce it from an empty text box.
     Anything,
     Text {
@@ -20,17 +20,17 @@ pub(super) enum LabelCondition {
     },
     Number {
         name: String,
-        op: Compare,
+        op: CompareOp,
         value: f64,
     },
     Duration {
         name: String,
-        op: Compare,
+        op: CompareOp,
         value: i64,
     },
     Bytes {
         name: String,
-        op: Compare,
+        op: CompareOp,
         value: u64,
     },
     Ip {
@@ -42,7 +42,7 @@ pub(super) enum LabelCondition {
     Or(Box<Self>, Box<Self>),
 }
 
-impl LabelCondition {
+impl CompiledLabelFilter {
     /// Returns a parse error if a regex or IP range is invalid.
     pub(super) fn new(filter: &LabelFilter) -> Result<Self, QueryError> {
         let both = |left: &LabelFilter, right: &LabelFilter| {
@@ -57,7 +57,7 @@ impl LabelCondition {
             LabelFilter::Duration { name, op, value } => Self::Duration { name: name.clone(), op: *op, value: *value },
             LabelFilter::Bytes { name, op, value } => Self::Bytes { name: name.clone(), op: *op, value: *value },
             LabelFilter::Ip { name, negative, range } => {
-                let ip = IpRange::new(range).map_err(|why| refuse_text("ip", range, why))?;
+                let ip = IpRange::new(range).map_err(|why| invalid_argument("ip", range, why))?;
                 Self::Ip { name: name.clone(), negative: *negative, range: ip }
             }
             LabelFilter::And(left, right) => both(left, right).map(|(left, right)| Self::And(left, right))?,
@@ -81,7 +81,7 @@ impl LabelCondition {
     }
 
     /// Returns true if the record passes.
-    pub(super) fn holds(&self, fields: &mut Fields<'_>) -> bool {
+    pub(super) fn matches(&self, fields: &mut RecordLabels<'_>) -> bool {
         match self {
             Self::Anything => true,
             Self::Text { name, pattern } => pattern.matches(fields.get(name).unwrap_or("")),
@@ -92,33 +92,33 @@ impl LabelCondition {
             Self::Bytes { name, op, value } => compare(fields, name, *op, value, "a number of bytes", quantity::bytes),
             // Records with an error always pass an IP filter.
             Self::Ip { name, negative, range } => {
-                fields.error().is_some() || value(fields, name).is_some_and(|text| range.holds(text) != *negative)
+                fields.error().is_some() || value(fields, name).is_some_and(|text| range.matches_value(text) != *negative)
             }
-            Self::And(left, right) => left.holds(fields) && right.holds(fields),
-            Self::Or(left, right) => left.holds(fields) || right.holds(fields),
+            Self::And(left, right) => left.matches(fields) && right.matches(fields),
+            Self::Or(left, right) => left.matches(fields) || right.matches(fields),
         }
     }
 }
 
 /// Returns a label's value for a non-string comparison. Empty values and the error labels count as missing.
-fn value<'a>(fields: &'a Fields<'_>, name: &str) -> Option<&'a str> {
+fn value<'a>(fields: &'a RecordLabels<'_>, name: &str) -> Option<&'a str> {
     fields.get(name).filter(|text| !text.is_empty() && name != ERROR && name != ERROR_DETAILS)
 }
 
 fn compare<T: PartialOrd>(
-    fields: &mut Fields<'_>,
+    fields: &mut RecordLabels<'_>,
     name: &str,
-    op: Compare,
+    op: CompareOp,
     with: &T,
     what: &str,
     read: impl Fn(&str) -> Option<T>,
 ) -> bool {
     let Some(text) = value(fields, name) else { return false };
     if let Some(found) = read(text) {
-        return op.holds(&found, with);
+        return op.evaluate(&found, with);
     }
     if fields.error().is_none() {
-        fields.fail(Failure::LabelFilter, format!("the value of {name} is not {what}"));
+        fields.set_error(PipelineErrorKind::LabelFilter, format!("the value of {name} is not {what}"));
     }
     true
 }

@@ -9,27 +9,27 @@ use memchr::memchr2;
 use millpond_base::label::label_name;
 
 use super::json::unescaped;
-use super::{Broken, Failure, Found, Parser};
+use super::{LineParseError, PipelineErrorKind, LabelSink, LineParser};
 use crate::ast::Extraction;
 
 /// The `| logfmt` stage.
-pub(super) struct Logfmt {
+pub(super) struct LogfmtParser {
     strict: bool,
     keep_empty: bool,
     /// The (label, key) pairs to extract. Empty means all keys.
     keys: Vec<(String, String)>,
 }
 
-impl Logfmt {
+impl LogfmtParser {
     pub(super) fn new(strict: bool, keep_empty: bool, fields: &[Extraction]) -> Self {
         let keys = fields.iter().map(|field| (field.label.clone(), field.expression.clone())).collect();
         Self { strict, keep_empty, keys }
     }
 }
 
-impl Parser for Logfmt {
-    fn parse<'l>(&'l self, line: &'l str, found: Found<'_, 'l>) -> Result<(), Broken> {
-        let mut scanner = Scanner { line, at: 0 };
+impl LineParser for LogfmtParser {
+    fn parse<'l>(&'l self, line: &'l str, found: LabelSink<'_, 'l>) -> Result<(), LineParseError> {
+        let mut scanner = LogfmtScanner { line, at: 0 };
         while let Some(pair) = scanner.next() {
             let (key, value) = match pair {
                 Ok(pair) => pair,
@@ -50,12 +50,12 @@ impl Parser for Logfmt {
     }
 }
 
-struct Scanner<'l> {
+struct LogfmtScanner<'l> {
     line: &'l str,
     at: usize,
 }
 
-impl<'l> Scanner<'l> {
+impl<'l> LogfmtScanner<'l> {
     /// Returns the number of bytes before the next whitespace or byte in `ends`.
     fn until(&self, ends: &[u8]) -> usize {
         let rest = &self.line.as_bytes()[self.at..];
@@ -66,17 +66,17 @@ impl<'l> Scanner<'l> {
         self.line.as_bytes().get(self.at).copied()
     }
 
-    fn broken<T>(&self, what: &str) -> Result<T, Broken> {
-        Err(Broken { failure: Failure::Logfmt, details: format!("{what} at byte {}", self.at) })
+    fn error<T>(&self, what: &str) -> Result<T, LineParseError> {
+        Err(LineParseError { failure: PipelineErrorKind::Logfmt, details: format!("{what} at byte {}", self.at) })
     }
 
-    fn unexpected<T>(&self) -> Result<T, Broken> {
+    fn unexpected<T>(&self) -> Result<T, LineParseError> {
         let found = self.line[self.at..].chars().next();
-        self.broken(&found.map_or("unexpected end of line".to_owned(), |found| format!("unexpected {found:?}")))
+        self.error(&found.map_or("unexpected end of line".to_owned(), |found| format!("unexpected {found:?}")))
     }
 
     /// Returns the next pair, or `None` at the end of the line. After an error, the malformed text has been skipped.
-    fn next(&mut self) -> Option<Result<(&'l str, Cow<'l, str>), Broken>> {
+    fn next(&mut self) -> Option<Result<(&'l str, Cow<'l, str>), LineParseError>> {
         let rest = &self.line.as_bytes()[self.at..];
         self.at += rest.iter().position(|byte| *byte > b' ')?;
         let start = self.at;
@@ -88,7 +88,7 @@ impl<'l> Scanner<'l> {
         Some(pair)
     }
 
-    fn pair(&mut self) -> Result<(&'l str, Cow<'l, str>), Broken> {
+    fn pair(&mut self) -> Result<(&'l str, Cow<'l, str>), LineParseError> {
         let start = self.at;
         self.at += self.until(b"=\"");
         let key = &self.line[start..self.at];
@@ -108,10 +108,10 @@ impl<'l> Scanner<'l> {
         Cow::Borrowed(&self.line[start..self.at])
     }
 
-    fn quoted(&mut self) -> Result<Cow<'l, str>, Broken> {
+    fn quoted(&mut self) -> Result<Cow<'l, str>, LineParseError> {
         let rest = &self.line[self.at..];
-        let Some(end) = closing_quote(rest) else { return self.broken("unterminated quoted value") };
-        let Some(value) = unescaped(&rest[..=end]) else { return self.broken("invalid escape in quoted value") };
+        let Some(end) = closing_quote(rest) else { return self.error("unterminated quoted value") };
+        let Some(value) = unescaped(&rest[..=end]) else { return self.error("invalid escape in quoted value") };
         self.at += end + 1;
         Ok(value)
     }

@@ -7,7 +7,7 @@ mod format;
 mod json;
 mod labels;
 mod logfmt;
-mod proof;
+mod json_variables;
 mod regexp;
 #[cfg(test)]
 mod tests;
@@ -16,28 +16,28 @@ mod unwrap;
 
 use std::borrow::Cow;
 
-pub use fields::{ERROR, ERROR_DETAILS, Failure, Fields, Origin, is_among, shown_name};
+pub use fields::{ERROR, ERROR_DETAILS, PipelineErrorKind, RecordLabels, LabelOrigin, matches_any_name, visible_name};
 pub(super) use json::paths as json_paths;
-pub use unwrap::Unwrapped;
+pub use unwrap::CompiledUnwrap;
 
 use super::ast::Stage;
-use super::capture::Capture;
+use super::capture::PatternExpr;
 use super::error::{ParseCause, QueryError};
 use super::lexer::TextPosition;
-use super::pattern::{LineFilters, refuse_text};
-use fields::Full;
-use format::{Keep, LabelWriter, LineWriter};
-use json::Json;
-use labels::LabelCondition;
-use logfmt::Logfmt;
+use super::filters::{LineFilters, invalid_argument};
+use fields::LabelLimitExceeded;
+use format::{KeepOrDropStage, LabelFormatter, LineFormatter};
+use json::JsonParser;
+use labels::CompiledLabelFilter;
+use logfmt::LogfmtParser;
 use millpond_base::label::Labels;
 use millpond_base::limits::QUERY_REGEXES_MAX;
-use millpond_block::Varying;
-use regexp::Regexp;
+use millpond_block::VariableSpan;
+use regexp::RegexpParser;
 
 /// A stored record, as input to a pipeline.
 #[derive(Clone, Copy, Debug)]
-pub struct Record<'a> {
+pub struct PipelineInput<'a> {
     /// Nanoseconds since the Unix epoch.
     pub timestamp: i64,
     pub line: &'a str,
@@ -49,41 +49,41 @@ pub struct Record<'a> {
 
 /// A record after pipeline processing.
 #[derive(Clone, Debug)]
-pub struct Processed<'a> {
+pub struct ProcessedRecord<'a> {
     pub line: Cow<'a, str>,
     /// Stream labels, metadata and extracted labels.
-    pub fields: Fields<'a>,
+    pub fields: RecordLabels<'a>,
 }
 
 /// A callback that receives each name and value that a parser extracts.
-type Found<'f, 'l> = &'f mut dyn FnMut(Cow<'l, str>, Cow<'l, str>) -> Result<(), Full>;
+type LabelSink<'f, 'l> = &'f mut dyn FnMut(Cow<'l, str>, Cow<'l, str>) -> Result<(), LabelLimitExceeded>;
 
 /// A failure to parse a line.
 #[derive(Debug, PartialEq, Eq)]
-struct Broken {
-    failure: Failure,
+struct LineParseError {
+    failure: PipelineErrorKind,
     details: String,
 }
 
 /// Extracts labels from a line.
-trait Parser {
-    /// Calls `found` for each label in order. Fails if the line is malformed or exceeds a per-record limit.
-    fn parse<'l>(&'l self, line: &'l str, found: Found<'_, 'l>) -> Result<(), Broken>;
+trait LineParser {
+    /// Calls `sink` for each label in order. Fails if the line is malformed or exceeds a per-record limit.
+    fn parse<'l>(&'l self, line: &'l str, sink: LabelSink<'_, 'l>) -> Result<(), LineParseError>;
 }
 
-impl From<Full> for Broken {
-    fn from(full: Full) -> Self {
-        Self { failure: Failure::Limit, details: full.to_string() }
+impl From<LabelLimitExceeded> for LineParseError {
+    fn from(full: LabelLimitExceeded) -> Self {
+        Self { failure: PipelineErrorKind::Limit, details: full.to_string() }
     }
 }
 
-impl<'a> Processed<'a> {
+impl<'a> ProcessedRecord<'a> {
     /// Wraps a record that no stage has processed yet.
-    pub fn new(record: &Record<'a>) -> Self {
-        Self { line: Cow::Borrowed(record.line), fields: Fields::new(record.labels, record.metadata) }
+    pub fn new(record: &PipelineInput<'a>) -> Self {
+        Self { line: Cow::Borrowed(record.line), fields: RecordLabels::new(record.labels, record.metadata) }
     }
 
-    fn parse(&mut self, parser: &'a impl Parser) {
+    fn parse(&mut self, parser: &'a impl LineParser) {
         let Self { line, fields } = self;
         let parsed = match line {
             Cow::Borrowed(line) => parser.parse(line, &mut |name, value| fields.extract(name, value)),
@@ -91,34 +91,34 @@ impl<'a> Processed<'a> {
             Cow::Owned(line) => parser
                 .parse(line, &mut |name, value| fields.extract(name.into_owned().into(), value.into_owned().into())),
         };
-        if let Err(Broken { failure, details }) = parsed {
-            fields.fail(failure, details);
+        if let Err(LineParseError { failure, details }) = parsed {
+            fields.set_error(failure, details);
         }
     }
 }
 
 /// A compiled stage.
-enum Step {
+enum CompiledStage {
     Filter(LineFilters),
-    Json(Json),
-    Logfmt(Logfmt),
+    Json(JsonParser),
+    Logfmt(LogfmtParser),
     Pattern(CaptureParser),
-    Regexp(Regexp),
+    Regexp(RegexpParser),
     Unpack,
-    Labels(LabelCondition),
-    LineFormat(LineWriter),
-    LabelFormat(LabelWriter),
-    Keep(Keep),
+    Labels(CompiledLabelFilter),
+    LineFormat(LineFormatter),
+    LabelFormat(LabelFormatter),
+    Keep(KeepOrDropStage),
     Decolorize,
 }
 
 /// The `| pattern` parser.
-struct CaptureParser(Capture);
+struct CaptureParser(PatternExpr);
 
-impl Parser for CaptureParser {
-    fn parse<'l>(&'l self, line: &'l str, found: Found<'_, 'l>) -> Result<(), Broken> {
+impl LineParser for CaptureParser {
+    fn parse<'l>(&'l self, line: &'l str, sink: LabelSink<'_, 'l>) -> Result<(), LineParseError> {
         for (name, value) in self.0.captures(line) {
-            found(Cow::Borrowed(name), Cow::Borrowed(value))?;
+            sink(Cow::Borrowed(name), Cow::Borrowed(value))?;
         }
         Ok(())
     }
@@ -126,16 +126,16 @@ impl Parser for CaptureParser {
 
 /// A compiled pipeline.
 pub struct Pipeline {
-    leading: LineFilters,
+    leading_line_filters: LineFilters,
     /// The label filters that precede all parsers and formatters, and so see only stored labels. `names` lists the labels they read.
-    stored: Vec<LabelCondition>,
+    stored_filters: Vec<CompiledLabelFilter>,
     names: Vec<String>,
-    steps: Vec<Step>,
+    steps: Vec<CompiledStage>,
 }
 
 /// The result of evaluating the filters on stored labels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum StoredFilterResult {
     /// The record is dropped.
     Fails,
     /// The record passes unchanged.
@@ -156,58 +156,58 @@ impl Pipeline {
         let (before, after) = stages.split_at(written);
         let leading: Vec<Stage> = before.iter().filter(is_filter).cloned().collect();
         let rest = before.iter().filter(|stage| !is_filter(stage)).chain(after);
-        let steps: Vec<Step> = rest.map(Step::new).collect::<Result<_, _>>()?;
-        if steps.iter().map(Step::regexes_of_templates).sum::<usize>() > QUERY_REGEXES_MAX {
+        let steps: Vec<CompiledStage> = rest.map(CompiledStage::new).collect::<Result<_, _>>()?;
+        if steps.iter().map(CompiledStage::regexes_of_templates).sum::<usize>() > QUERY_REGEXES_MAX {
             let cause =
                 ParseCause::TooMany { what: "regular expressions in templates".to_owned(), max: QUERY_REGEXES_MAX };
-            return Err(TextPosition { line: 1, column: 1 }.refuse(cause));
+            return Err(TextPosition { line: 1, column: 1 }.error(cause));
         }
         let mut stored = steps;
-        let steps = stored.split_off(stored.iter().take_while(|step| matches!(step, Step::Labels(_))).count());
-        let condition = |step| if let Step::Labels(condition) = step { Some(condition) } else { None };
-        let stored: Vec<LabelCondition> = stored.into_iter().filter_map(condition).collect();
+        let steps = stored.split_off(stored.iter().take_while(|step| matches!(step, CompiledStage::Labels(_))).count());
+        let condition = |step| if let CompiledStage::Labels(condition) = step { Some(condition) } else { None };
+        let stored_filters: Vec<CompiledLabelFilter> = stored.into_iter().filter_map(condition).collect();
         let mut names = Vec::new();
-        stored.iter().for_each(|condition| condition.add_names(&mut names));
-        Ok(Self { leading: LineFilters::new(&leading)?, stored, names, steps })
+        stored_filters.iter().for_each(|condition| condition.add_names(&mut names));
+        Ok(Self { leading_line_filters: LineFilters::new(&leading)?, stored_filters, names, steps })
     }
 
     /// Returns true if the pipeline starts with filters on stored labels.
-    pub fn has_conditions(&self) -> bool {
-        !self.stored.is_empty()
+    pub fn has_stored_filters(&self) -> bool {
+        !self.stored_filters.is_empty()
     }
 
-    /// Returns true if the pipeline has only filters on stored labels and [`Pipeline::leading`] line filters.
-    pub fn is_judged(&self) -> bool {
+    /// Returns true if the pipeline has only filters on stored labels and [`Pipeline::leading_line_filters`] line filters.
+    pub fn needs_only_stored_data(&self) -> bool {
         self.steps.is_empty()
     }
 
     /// Returns true if the filters on stored labels read this metadata field.
-    pub fn tells(&self, name: &str) -> bool {
-        is_among(&self.names, name)
+    pub fn reads_field(&self, name: &str) -> bool {
+        matches_any_name(&self.names, name)
     }
 
-    /// Evaluates the filters on stored labels. `metadata` must include every field for which [`Pipeline::tells`] is true.
-    pub fn verdict(&self, labels: &Labels, metadata: &[(&str, &str)]) -> Verdict {
+    /// Evaluates the filters on stored labels. `metadata` must include every field for which [`Pipeline::reads_field`] is true.
+    pub fn check_stored_labels(&self, labels: &Labels, metadata: &[(&str, &str)]) -> StoredFilterResult {
         let is_error = || labels.get(ERROR).is_some() || metadata.iter().any(|(name, _)| *name == ERROR);
-        if self.stored.is_empty() && !is_error() {
-            return Verdict::Passes;
+        if self.stored_filters.is_empty() && !is_error() {
+            return StoredFilterResult::Passes;
         }
-        let mut fields = Fields::new(labels, metadata);
-        let passes = self.stored.iter().all(|condition| condition.holds(&mut fields));
+        let mut fields = RecordLabels::new(labels, metadata);
+        let passes = self.stored_filters.iter().all(|condition| condition.matches(&mut fields));
         match (passes, fields.error()) {
-            (false, _) => Verdict::Fails,
-            (true, None) => Verdict::Passes,
-            (true, Some(_)) => Verdict::PassesWithError,
+            (false, _) => StoredFilterResult::Fails,
+            (true, None) => StoredFilterResult::Passes,
+            (true, Some(_)) => StoredFilterResult::PassesWithError,
         }
     }
 
     /// If the remaining stages are one `| json` followed only by label filters, returns the names of all filtered labels. Pass them to
-    /// [`Pipeline::telling`].
-    pub fn asks_json(&self) -> Option<Vec<String>> {
-        let [Step::Json(_), conditions @ ..] = self.steps.as_slice() else { return None };
+    /// [`Pipeline::relevant_variables`].
+    pub fn json_filter_labels(&self) -> Option<Vec<String>> {
+        let [CompiledStage::Json(_), conditions @ ..] = self.steps.as_slice() else { return None };
         let mut names = self.names.clone();
         for step in conditions {
-            let Step::Labels(condition) = step else { return None };
+            let CompiledStage::Labels(condition) = step else { return None };
             condition.add_names(&mut names);
         }
         Some(names)
@@ -215,25 +215,25 @@ impl Pipeline {
 
     /// Returns the indexes of the template variables that the labels in `names` depend on. The result holds for every line with the same
     /// template as `line`. Returns `None` if that cannot be proven.
-    pub fn telling(&self, names: &[String], line: &str, varying: &[Varying]) -> Option<Vec<usize>> {
-        let Some(Step::Json(json)) = self.steps.first() else { return None };
-        proof::telling(json, line, varying, &|name| is_among(names, name))
+    pub fn relevant_variables(&self, names: &[String], line: &str, varying: &[VariableSpan]) -> Option<Vec<usize>> {
+        let Some(CompiledStage::Json(json)) = self.steps.first() else { return None };
+        json_variables::relevant_variables(json, line, varying, &|name| matches_any_name(names, name))
     }
 
     /// Returns the line filters that apply to the stored line. [`Pipeline::run`] assumes that the caller has applied them.
-    pub fn leading(&self) -> &LineFilters {
-        &self.leading
+    pub fn leading_line_filters(&self) -> &LineFilters {
+        &self.leading_line_filters
     }
 
-    /// Returns true if the pipeline has only [`Pipeline::leading`] line filters.
-    pub fn is_plain(&self) -> bool {
-        self.stored.is_empty() && self.steps.is_empty()
+    /// Returns true if the pipeline has only [`Pipeline::leading_line_filters`] line filters.
+    pub fn has_only_line_filters(&self) -> bool {
+        self.stored_filters.is_empty() && self.steps.is_empty()
     }
 
-    /// Runs the pipeline on a record that has passed [`Pipeline::leading`]. Returns `None` if a stage drops it.
-    pub fn run<'a>(&'a self, record: &Record<'a>) -> Option<Processed<'a>> {
-        let mut processed = Processed::new(record);
-        let passes = self.stored.iter().all(|condition| condition.holds(&mut processed.fields))
+    /// Runs the pipeline on a record that has passed [`Pipeline::leading_line_filters`]. Returns `None` if a stage drops it.
+    pub fn run<'a>(&'a self, record: &PipelineInput<'a>) -> Option<ProcessedRecord<'a>> {
+        let mut processed = ProcessedRecord::new(record);
+        let passes = self.stored_filters.iter().all(|condition| condition.matches(&mut processed.fields))
             && self.steps.iter().all(|step| step.run(record.timestamp, &mut processed));
         passes.then_some(processed)
     }
@@ -255,22 +255,22 @@ fn writes_line(stage: &Stage) -> bool {
     }
 }
 
-impl Step {
+impl CompiledStage {
     fn new(stage: &Stage) -> Result<Self, QueryError> {
         Ok(match stage {
             Stage::Filter(_) => Self::Filter(LineFilters::new(std::slice::from_ref(stage))?),
-            Stage::Json(extractions) => Self::Json(Json::new(extractions)?),
-            Stage::Logfmt { strict, keep_empty, fields } => Self::Logfmt(Logfmt::new(*strict, *keep_empty, fields)),
+            Stage::Json(extractions) => Self::Json(JsonParser::new(extractions)?),
+            Stage::Logfmt { strict, keep_empty, fields } => Self::Logfmt(LogfmtParser::new(*strict, *keep_empty, fields)),
             Stage::Pattern(text) => {
-                Self::Pattern(CaptureParser(Capture::parser(text).map_err(|why| refuse_text("pattern", text, why))?))
+                Self::Pattern(CaptureParser(PatternExpr::parser(text).map_err(|why| invalid_argument("pattern", text, why))?))
             }
-            Stage::Regexp(text) => Self::Regexp(Regexp::new(text)?),
+            Stage::Regexp(text) => Self::Regexp(RegexpParser::new(text)?),
             Stage::Unpack => Self::Unpack,
-            Stage::Labels(filter) => Self::Labels(LabelCondition::new(filter)?),
-            Stage::LineFormat(template) => Self::LineFormat(LineWriter::new(template)?),
-            Stage::LabelFormat(formats) => Self::LabelFormat(LabelWriter::new(formats)?),
-            Stage::Drop(choices) => Self::Keep(Keep::new(choices, false)?),
-            Stage::Keep(choices) => Self::Keep(Keep::new(choices, true)?),
+            Stage::Labels(filter) => Self::Labels(CompiledLabelFilter::new(filter)?),
+            Stage::LineFormat(template) => Self::LineFormat(LineFormatter::new(template)?),
+            Stage::LabelFormat(formats) => Self::LabelFormat(LabelFormatter::new(formats)?),
+            Stage::Drop(choices) => Self::Keep(KeepOrDropStage::new(choices, false)?),
+            Stage::Keep(choices) => Self::Keep(KeepOrDropStage::new(choices, true)?),
             Stage::Decolorize => Self::Decolorize,
         })
     }
@@ -292,10 +292,10 @@ impl Step {
     }
 
     /// Runs the stage. Returns false if it drops the record.
-    fn run<'a>(&'a self, timestamp: i64, record: &mut Processed<'a>) -> bool {
+    fn run<'a>(&'a self, timestamp: i64, record: &mut ProcessedRecord<'a>) -> bool {
         match self {
             Self::Filter(filters) => return filters.matches(record.line.as_bytes()),
-            Self::Labels(condition) => return condition.holds(&mut record.fields),
+            Self::Labels(condition) => return condition.matches(&mut record.fields),
             Self::Json(parser) => record.parse(parser),
             Self::Logfmt(parser) => record.parse(parser),
             Self::Pattern(parser) => record.parse(parser),

@@ -7,35 +7,35 @@ use millpond_base::label::is_label_name;
 use regex_automata::PatternID;
 use regex_automata::meta::Regex;
 
-use super::{Broken, Found, Parser};
+use super::{LineParseError, LabelSink, LineParser};
 use crate::error::{ParseCause, QueryError};
 use crate::lexer::TextPosition;
-use crate::pattern::{line_regex, refuse_text};
+use crate::filters::{line_regex, invalid_argument};
 
-pub(super) struct Regexp {
+pub(super) struct RegexpParser {
     regex: Regex,
     /// Capture group indexes and their names.
     names: Vec<(usize, String)>,
 }
 
-impl Regexp {
+impl RegexpParser {
     /// Returns a parse error if the regex is invalid or has no named capture.
     pub(super) fn new(text: &str) -> Result<Self, QueryError> {
         let regex = line_regex(text)?;
         let groups = regex.group_info().pattern_names(PatternID::ZERO).enumerate();
         let names: Vec<(usize, String)> = groups.filter_map(|(group, name)| Some((group, name?.to_owned()))).collect();
         if names.is_empty() {
-            return Err(TextPosition { line: 1, column: 1 }.refuse(ParseCause::NoCapture));
+            return Err(TextPosition { line: 1, column: 1 }.error(ParseCause::NoCapture));
         }
         if let Some((_, name)) = names.iter().find(|(_, name)| !is_label_name(name)) {
-            return Err(refuse_text("regexp", text, format_args!("{name:?} is not a valid label name")));
+            return Err(invalid_argument("regexp", text, format_args!("{name:?} is not a valid label name")));
         }
         Ok(Self { regex, names })
     }
 }
 
-impl Parser for Regexp {
-    fn parse<'l>(&'l self, line: &'l str, found: Found<'_, 'l>) -> Result<(), Broken> {
+impl LineParser for RegexpParser {
+    fn parse<'l>(&'l self, line: &'l str, found: LabelSink<'_, 'l>) -> Result<(), LineParseError> {
         let mut captures = self.regex.create_captures();
         self.regex.captures(line, &mut captures);
         if !captures.is_match() {

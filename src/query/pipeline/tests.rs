@@ -9,33 +9,33 @@ use serde_json::Value;
 
 use super::*;
 use crate::ast::{
-    Compare, Convert, Extraction, FilterOp, LabelChoice, LabelFilter, LabelFormat, LabelSource, LineFilter, MatchOp,
-    Matcher, Needle, Unwrap,
+    CompareOp, UnwrapConversion, Extraction, FilterOp, LabelSelection, LabelFilter, LabelFormat, LabelSource, LineFilter, MatchOp,
+    Matcher, FilterOperand, Unwrap,
 };
 
 /// A processed record: its line and its labels. The names of stream and metadata labels have a suffix that gives their origin.
-type Seen = (String, Vec<(String, String)>);
+type LineAndLabels = (String, Vec<(String, String)>);
 
 fn stream() -> Labels {
     Labels::new([("app", "web"), ("level", "low")])
 }
 
-fn marked(fields: &Fields<'_>) -> Vec<(String, String)> {
+fn labels_with_origin(fields: &RecordLabels<'_>) -> Vec<(String, String)> {
     let name = |name: &str, origin| match origin {
-        Origin::Stream => format!("{name} of the stream"),
-        Origin::Metadata => format!("{name} of the metadata"),
-        Origin::Parsed => name.to_owned(),
+        LabelOrigin::Stream => format!("{name} of the stream"),
+        LabelOrigin::Metadata => format!("{name} of the metadata"),
+        LabelOrigin::Parsed => name.to_owned(),
     };
     fields.iter().map(|(field, value, origin)| (name(field, origin), value.to_owned())).collect()
 }
 
-fn through(stages: &[Stage], labels: &Labels, metadata: &[(&str, &str)], line: &str) -> Option<Seen> {
+fn run_stages(stages: &[Stage], labels: &Labels, metadata: &[(&str, &str)], line: &str) -> Option<LineAndLabels> {
     let pipeline = Pipeline::new(stages).unwrap();
-    if !pipeline.leading().matches(line.as_bytes()) {
+    if !pipeline.leading_line_filters().matches(line.as_bytes()) {
         return None;
     }
-    let processed = pipeline.run(&Record { timestamp: 7, line, labels, metadata })?;
-    Some((processed.line.to_string(), marked(&processed.fields)))
+    let processed = pipeline.run(&PipelineInput { timestamp: 7, line, labels, metadata })?;
+    Some((processed.line.to_string(), labels_with_origin(&processed.fields)))
 }
 
 fn none() -> Labels {
@@ -44,7 +44,7 @@ fn none() -> Labels {
 
 /// Runs the stages on a record without labels, which must pass, and returns the labels they set.
 fn found(stages: &[Stage], line: &str) -> Vec<(String, String)> {
-    through(stages, &none(), &[], line).expect("the record passes").1
+    run_stages(stages, &none(), &[], line).expect("the record passes").1
 }
 
 fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
@@ -76,11 +76,11 @@ fn text(name: &str, op: MatchOp, value: &str) -> LabelFilter {
 }
 
 fn above(name: &str, value: f64) -> LabelFilter {
-    LabelFilter::Number { name: name.to_owned(), op: Compare::Greater, value }
+    LabelFilter::Number { name: name.to_owned(), op: CompareOp::Greater, value }
 }
 
 fn contains(text: &str) -> Stage {
-    Stage::Filter(LineFilter { op: FilterOp::Contains, alternatives: vec![Needle::Text(text.to_owned())] })
+    Stage::Filter(LineFilter { op: FilterOp::Contains, alternatives: vec![FilterOperand::Text(text.to_owned())] })
 }
 
 fn error_of(found: &[(String, String)]) -> Option<&str> {
@@ -185,8 +185,8 @@ fn parsers_enforce_per_record_limits_and_report_them() {
     assert!(many[1].1.contains(&FIELDS_PER_RECORD_MAX.to_string()), "{many:?}");
     let many = found(&[logfmt(false, false, &[])], &wide(FIELDS_PER_RECORD_MAX + 1, " ", |key| format!("k{key}=1")));
     assert_eq!((error_of(&many), many.len()), (Some("RecordLimitErr"), FIELDS_PER_RECORD_MAX + 2));
-    let mut fields = Fields::new(&labels, &[]);
-    fields.fail(Failure::Template, "é".repeat(ERROR_DETAILS_BYTES_MAX));
+    let mut fields = RecordLabels::new(&labels, &[]);
+    fields.set_error(PipelineErrorKind::Template, "é".repeat(ERROR_DETAILS_BYTES_MAX));
     assert_eq!(fields.get(ERROR_DETAILS).map(str::len), Some(ERROR_DETAILS_BYTES_MAX));
     let long = "a".repeat(100_000);
     let nested = format!(r#"{{"{long}":{{{}}}}}"#, wide(20, ",", |key| format!("\"k{key}\":1")));
@@ -271,7 +271,7 @@ fn pattern_and_regexp_extract_their_captures() {
 fn unpack_restores_the_line_and_labels() {
     let line =
         r#"{"container": "myapp", "app": "other", "pod": "pod-3223f", "n": 3, "_entry": "original \"log\" message"}"#;
-    let (entry, labels) = through(&[Stage::Unpack], &stream(), &[], line).unwrap();
+    let (entry, labels) = run_stages(&[Stage::Unpack], &stream(), &[], line).unwrap();
     assert_eq!(entry, "original \"log\" message");
     let expected = [
         ("app of the stream", "web"),
@@ -282,10 +282,10 @@ fn unpack_restores_the_line_and_labels() {
     ];
     assert_eq!(labels, pairs(&expected));
     let plain = r#"{"container": "myapp"}"#;
-    assert_eq!(through(&[Stage::Unpack], &none(), &[], plain), Some((plain.to_owned(), pairs(&[]))));
+    assert_eq!(run_stages(&[Stage::Unpack], &none(), &[], plain), Some((plain.to_owned(), pairs(&[]))));
     assert_eq!(error_of(&found(&[Stage::Unpack], "x")), Some("JSONParserErr"));
     let twice = r#"{"a": "1", "_entry": "{\"b\": \"2\", \"_entry\": \"{\\\"c\\\": 3}\"}"}"#;
-    let (line, labels) = through(&[Stage::Unpack, Stage::Unpack, json()], &none(), &[], twice).unwrap();
+    let (line, labels) = run_stages(&[Stage::Unpack, Stage::Unpack, json()], &none(), &[], twice).unwrap();
     assert_eq!((line.as_str(), labels), (r#"{"c": 3}"#, pairs(&[("a", "1"), ("b", "2"), ("c", "3")])));
 }
 
@@ -303,17 +303,17 @@ fn extracted_labels_do_not_overwrite_stored_labels() {
         ("trace of the metadata", "t"),
         ("trace_extracted", "x"),
     ];
-    assert_eq!(through(&[json()], &stream(), &metadata, line).unwrap().1, pairs(&expected));
+    assert_eq!(run_stages(&[json()], &stream(), &metadata, line).unwrap().1, pairs(&expected));
     let expected = [
         ("app of the stream", "web"),
         ("level of the stream", "low"),
         ("level_extracted of the metadata", "debug"),
         ("trace of the metadata", "t"),
     ];
-    let dropped = Stage::Drop(vec![LabelChoice::Name("none".to_owned())]);
-    assert_eq!(through(&[dropped], &stream(), &metadata, line).unwrap().1, pairs(&expected));
-    let drop = Stage::Drop(vec![LabelChoice::Name("app".to_owned())]);
-    let dropped = through(&[drop, json()], &stream(), &[], r#"{"app": "a"}"#).unwrap().1;
+    let dropped = Stage::Drop(vec![LabelSelection::Name("none".to_owned())]);
+    assert_eq!(run_stages(&[dropped], &stream(), &metadata, line).unwrap().1, pairs(&expected));
+    let drop = Stage::Drop(vec![LabelSelection::Name("app".to_owned())]);
+    let dropped = run_stages(&[drop, json()], &stream(), &[], r#"{"app": "a"}"#).unwrap().1;
     assert_eq!(dropped, pairs(&[("app_extracted", "a"), ("level of the stream", "low")]));
 }
 
@@ -324,12 +324,12 @@ fn the_first_value_of_a_duplicate_label_wins() {
     assert_eq!(found(&[logfmt(false, false, &[])], "a=1 a=2"), pairs(&[("a", "1")]));
     let regexp = Stage::Regexp("(?P<a>.)(?P<b>.)".to_owned());
     assert_eq!(found(&[logfmt(false, false, &[]), regexp], "a=1"), pairs(&[("a", "1"), ("b", "=")]));
-    let drop = Stage::Drop(vec![LabelChoice::Name("a".to_owned())]);
+    let drop = Stage::Drop(vec![LabelSelection::Name("a".to_owned())]);
     assert_eq!(found(&[json(), drop, json()], r#"{"a": 1, "b": 2}"#), pairs(&[("b", "2")]));
     let rename =
         |label: &str, from: &str| LabelFormat { label: label.to_owned(), source: LabelSource::Rename(from.to_owned()) };
     let renamed = Stage::LabelFormat(vec![rename("a", "app"), rename("c", "b")]);
-    let found = through(&[json(), renamed, json()], &stream(), &[], r#"{"a": 1, "b": 2, "c": 3}"#).unwrap().1;
+    let found = run_stages(&[json(), renamed, json()], &stream(), &[], r#"{"a": 1, "b": 2, "c": 3}"#).unwrap().1;
     assert_eq!(found, pairs(&[("a", "web"), ("c", "2"), ("level of the stream", "low")]));
 }
 
@@ -337,11 +337,11 @@ fn the_first_value_of_a_duplicate_label_wins() {
 fn label_filters_convert_values_to_the_type_of_the_operand() {
     let line = r#"{"n": "1e3", "d": "1.5s", "b": "20 KB", "ip": "10.1.2.3", "word": "abc", "empty": ""}"#;
     let passes = |filter: LabelFilter| {
-        let seen = through(&[json(), Stage::Labels(filter)], &stream(), &[], line);
+        let seen = run_stages(&[json(), Stage::Labels(filter)], &stream(), &[], line);
         assert!(seen.as_ref().is_none_or(|(_, found)| error_of(found).is_none()), "{seen:?}");
         seen.is_some()
     };
-    for (op, expected) in Compare::ALL.into_iter().zip([true, false, false, true, false, true]) {
+    for (op, expected) in CompareOp::ALL.into_iter().zip([true, false, false, true, false, true]) {
         let name = |name: &str| name.to_owned();
         assert_eq!(passes(LabelFilter::Number { name: name("n"), op, value: 1000.0 }), expected);
         assert_eq!(passes(LabelFilter::Duration { name: name("d"), op, value: 1_500_000_000 }), expected);
@@ -368,9 +368,9 @@ fn a_conversion_error_sets_the_error_label_and_keeps_the_record() {
     let filter = |filter| [json(), Stage::Labels(filter)];
     let line = r#"{"word": "abc", "empty": ""}"#;
     assert_eq!(error_of(&found(&filter(above("word", 0.0)), line)), Some("LabelFilterErr"));
-    let passes = |stages: &[Stage], line| through(stages, &stream(), &[], line).is_some();
+    let passes = |stages: &[Stage], line| run_stages(stages, &stream(), &[], line).is_some();
     assert!(!passes(&filter(above("empty", 0.0)), line), "an empty label counts as missing");
-    let broken = through(&filter(above("app", 0.0)), &stream(), &[], "x").unwrap().1;
+    let broken = run_stages(&filter(above("app", 0.0)), &stream(), &[], "x").unwrap().1;
     assert_eq!(error_of(&broken), Some("JSONParserErr"), "the first error is kept");
     assert!(!passes(&filter(above("absent", 0.0)), "x"), "a missing label fails even if the record has an error");
     assert!(!passes(&filter(above(ERROR, 0.0)), "x"), "the error label is not compared as a number");
@@ -395,19 +395,19 @@ fn numbers_parse_as_in_go() {
 #[test]
 fn drop_and_keep_select_labels_by_name_and_value() {
     let line = r#"{"level": "info", "method": "GET", "path": "/", "app": "some-api-service"}"#;
-    let name = |name: &str| LabelChoice::Name(name.to_owned());
-    let with = |name: &str, op, value: &str| LabelChoice::Where(matcher(name, op, value));
+    let name = |name: &str| LabelSelection::Name(name.to_owned());
+    let with = |name: &str, op, value: &str| LabelSelection::Where(matcher(name, op, value));
     let choices =
         || vec![name("level"), with("method", MatchOp::Equal, "GET"), with("app", MatchOp::Matches, "other.*")];
     let drop = [json(), Stage::Drop(choices())];
     assert_eq!(found(&drop, line), pairs(&[("app", "some-api-service"), ("path", "/")]));
     let keep = [json(), Stage::Keep(choices())];
     assert_eq!(found(&keep, line), pairs(&[("level", "info"), ("method", "GET")]));
-    let kept = through(&keep, &stream(), &[("k", "v")], "x").unwrap().1;
+    let kept = run_stages(&keep, &stream(), &[("k", "v")], "x").unwrap().1;
     let names: Vec<&str> = kept.iter().map(|(name, _)| name.as_str()).collect();
     assert_eq!(names, [ERROR, ERROR_DETAILS, "level of the stream"]);
     let without_error = [json(), Stage::Drop(vec![name(ERROR), name(ERROR_DETAILS)])];
-    assert_eq!(through(&without_error, &none(), &[], "INFO GET /"), Some(("INFO GET /".to_owned(), pairs(&[]))));
+    assert_eq!(run_stages(&without_error, &none(), &[], "INFO GET /"), Some(("INFO GET /".to_owned(), pairs(&[]))));
 }
 
 #[test]
@@ -416,11 +416,11 @@ fn a_renamed_label_counts_as_parsed_and_renaming_a_missing_label_does_nothing() 
         |label: &str, from: &str| LabelFormat { label: label.to_owned(), source: LabelSource::Rename(from.to_owned()) };
     let stages = [Stage::LabelFormat(vec![rename("service", "app"), rename("trace", "k"), rename("level", "absent")])];
     let labels = stream();
-    let renamed = through(&stages, &labels, &[("k", "v")], "x").unwrap().1;
+    let renamed = run_stages(&stages, &labels, &[("k", "v")], "x").unwrap().1;
     let expected = [("level of the stream", "low"), ("service", "web"), ("trace", "v")];
     assert_eq!(renamed, pairs(&expected));
     let pipeline = Pipeline::new(&stages).unwrap();
-    let record = Record { timestamp: 0, line: "x", labels: &labels, metadata: &[] };
+    let record = PipelineInput { timestamp: 0, line: "x", labels: &labels, metadata: &[] };
     let changed = pipeline.run(&record).unwrap().fields.stream();
     assert_eq!(changed, Some(Labels::new([("level", "low")])));
     let parsed = Pipeline::new(&[json()]).unwrap();
@@ -437,16 +437,16 @@ fn templates_rewrite_the_line_and_labels_unless_they_fail() {
     let line = r#"{"status": 200, "app": "x"}"#;
     let stages =
         [json(), line_format("{{.app}} {{.app_extracted}} {{.status}}{{.absent}} {{__line__}}"), contains("web x 200")];
-    let (written, labels) = through(&stages, &stream(), &[], line).unwrap();
+    let (written, labels) = run_stages(&stages, &stream(), &[], line).unwrap();
     assert_eq!(written, format!("web x 200 {line}"));
     assert_eq!(labels.len(), 4);
     let formats =
         vec![write("app", "{{.app}}!"), write("level", "{{.app}}"), write("new", "{{__timestamp__ | unixEpochNanos}}")];
-    let (kept, labels) = through(&[Stage::LabelFormat(formats)], &stream(), &[], line).unwrap();
+    let (kept, labels) = run_stages(&[Stage::LabelFormat(formats)], &stream(), &[], line).unwrap();
     assert_eq!((kept.as_str(), labels), (line, pairs(&[("app", "web!"), ("level", "web!"), ("new", "7")])));
     let broken = "{{div 1 0}}";
     let stages = [line_format(broken), Stage::LabelFormat(vec![write("app", broken), write("level", "new")])];
-    let (kept, labels) = through(&stages, &stream(), &[], line).unwrap();
+    let (kept, labels) = run_stages(&stages, &stream(), &[], line).unwrap();
     assert_eq!((kept.as_str(), error_of(&labels)), (line, Some("TemplateFormatErr")));
     assert_eq!(labels[2..], pairs(&[("app of the stream", "web"), ("level", "new")]));
     assert!(Pipeline::new(&[line_format("{{.x")]).is_err());
@@ -479,7 +479,7 @@ fn decolorize_removes_control_sequences() {
         ("plain", "plain"),
     ];
     for (line, expected) in lines {
-        assert_eq!(through(&[Stage::Decolorize], &none(), &[], line).unwrap().0, expected, "{line:?}");
+        assert_eq!(run_stages(&[Stage::Decolorize], &none(), &[], line).unwrap().0, expected, "{line:?}");
     }
 }
 
@@ -487,19 +487,19 @@ fn decolorize_removes_control_sequences() {
 fn line_filters_run_first_unless_an_earlier_stage_rewrites_the_line() {
     let stages = |stages: &[Stage]| Pipeline::new(stages).unwrap();
     let early = stages(&[contains("a"), json(), contains("b")]);
-    assert!(early.leading().matches(b"ab") && !early.leading().matches(b"a") && !early.is_plain());
-    assert!(stages(&[contains("a")]).is_plain());
+    assert!(early.leading_line_filters().matches(b"ab") && !early.leading_line_filters().matches(b"a") && !early.has_only_line_filters());
+    assert!(stages(&[contains("a")]).has_only_line_filters());
     let unpacked = [Stage::Unpack, contains("original")];
-    assert!(stages(&unpacked).leading().is_empty());
-    assert!(through(&unpacked, &none(), &[], r#"{"_entry": "original"}"#).is_some());
-    assert!(through(&unpacked, &none(), &[], r#"{"_entry": "x", "y": "original"}"#).is_none());
+    assert!(stages(&unpacked).leading_line_filters().is_empty());
+    assert!(run_stages(&unpacked, &none(), &[], r#"{"_entry": "original"}"#).is_some());
+    assert!(run_stages(&unpacked, &none(), &[], r#"{"_entry": "x", "y": "original"}"#).is_none());
 }
 
 fn unwrapped(unwrap: &Unwrap, line: &str) -> Option<(f64, Vec<(String, String)>)> {
     let (pipeline, labels) = (Pipeline::new(&[json()]).unwrap(), none());
-    let mut processed = pipeline.run(&Record { timestamp: 0, line, labels: &labels, metadata: &[] }).unwrap();
-    let value = Unwrapped::new(unwrap).unwrap().read(&mut processed.fields, None)?;
-    Some((value, marked(&processed.fields)))
+    let mut processed = pipeline.run(&PipelineInput { timestamp: 0, line, labels: &labels, metadata: &[] }).unwrap();
+    let value = CompiledUnwrap::new(unwrap).unwrap().read(&mut processed.fields, None)?;
+    Some((value, labels_with_origin(&processed.fields)))
 }
 
 #[test]
@@ -510,19 +510,19 @@ fn unwrap_converts_the_label_and_removes_it() {
         assert_eq!(rest.last(), Some(&("y".to_owned(), "1".to_owned())));
         error_of(&rest).is_none().then_some(number)
     };
-    assert_eq!(read(Convert::Number, "1.5"), Some(1.5));
-    assert_eq!(read(Convert::Duration, "1m0.5s"), Some(60.5));
-    assert_eq!(read(Convert::DurationSeconds, "-5ms"), Some(-0.005));
-    assert_eq!(read(Convert::Bytes, "5 MiB"), Some(5.0 * 1024.0 * 1024.0));
-    for convert in [Convert::Number, Convert::Duration, Convert::Bytes] {
+    assert_eq!(read(UnwrapConversion::Number, "1.5"), Some(1.5));
+    assert_eq!(read(UnwrapConversion::Duration, "1m0.5s"), Some(60.5));
+    assert_eq!(read(UnwrapConversion::DurationSeconds, "-5ms"), Some(-0.005));
+    assert_eq!(read(UnwrapConversion::Bytes, "5 MiB"), Some(5.0 * 1024.0 * 1024.0));
+    for convert in [UnwrapConversion::Number, UnwrapConversion::Duration, UnwrapConversion::Bytes] {
         assert_eq!(read(convert, "abc"), None);
         assert_eq!(unwrapped(&unwrap(convert), "{}"), None);
         assert_eq!(unwrapped(&unwrap(convert), r#"{"x": ""}"#), None);
     }
-    let bad = unwrapped(&unwrap(Convert::Number), r#"{"x": "abc"}"#).unwrap();
+    let bad = unwrapped(&unwrap(UnwrapConversion::Number), r#"{"x": "abc"}"#).unwrap();
     assert_eq!((bad.0, error_of(&bad.1)), (0.0, Some("SampleExtractionErr")));
     let filtered =
-        Unwrap { filters: vec![text(ERROR, MatchOp::Equal, ""), above("x", 2.0)], ..unwrap(Convert::Number) };
+        Unwrap { filters: vec![text(ERROR, MatchOp::Equal, ""), above("x", 2.0)], ..unwrap(UnwrapConversion::Number) };
     assert_eq!(unwrapped(&filtered, r#"{"x": "abc"}"#), None);
     assert_eq!(unwrapped(&filtered, r#"{"x": 2}"#), None);
     assert_eq!(unwrapped(&filtered, r#"{"x": 3}"#), Some((3.0, pairs(&[]))));
@@ -545,7 +545,7 @@ fn document() -> impl Strategy<Value = Value> {
 }
 
 /// A reference implementation of flattening, in key order.
-fn walked(value: &Value, name: &str, found: &mut Vec<(String, String)>) {
+fn flatten_reference(value: &Value, name: &str, found: &mut Vec<(String, String)>) {
     let sanitised =
         |key: &str| -> String { key.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect() };
     for (key, value) in value.as_object().unwrap() {
@@ -555,7 +555,7 @@ fn walked(value: &Value, name: &str, found: &mut Vec<(String, String)>) {
         let text = match value {
             Value::Object(_) if name.is_empty() => continue,
             Value::Object(_) => {
-                walked(value, &name, found);
+                flatten_reference(value, &name, found);
                 continue;
             }
             Value::Array(_) | Value::Null => continue,
@@ -576,7 +576,7 @@ proptest! {
         document.as_object_mut().unwrap().remove("");
         let text = if pretty { serde_json::to_string_pretty(&document) } else { serde_json::to_string(&document) };
         let mut expected = Vec::new();
-        walked(&document, "", &mut expected);
+        flatten_reference(&document, "", &mut expected);
         expected.sort();
         prop_assert_eq!(found(&[json()], &text.unwrap()), expected);
     }
@@ -591,19 +591,19 @@ proptest! {
     }
 
     #[test]
-    fn a_json_path_selects_the_expected_value(document in document(), turns in prop::collection::vec(0_usize..4, 1..5)) {
+    fn a_json_path_selects_the_expected_value(document in document(), choices in prop::collection::vec(0_usize..4, 1..5)) {
         let (mut expression, mut value) = (String::new(), &document);
-        for turn in turns {
+        for choice in choices {
             let (part, next) = match value {
                 Value::Object(fields) if !fields.is_empty() => {
-                    let (key, next) = fields.iter().nth(turn % fields.len()).unwrap();
+                    let (key, next) = fields.iter().nth(choice % fields.len()).unwrap();
                     (format!("[{}]", Value::from(key.as_str())), next)
                 }
                 Value::Array(items) if !items.is_empty() => {
-                    (format!("[{}]", turn % items.len()), &items[turn % items.len()])
+                    (format!("[{}]", choice % items.len()), &items[choice % items.len()])
                 }
                 Value::Object(_) => ("[\"absent\"]".to_owned(), &Value::Null),
-                Value::Array(_) => (format!("[{turn}]"), &Value::Null),
+                Value::Array(_) => (format!("[{choice}]"), &Value::Null),
                 Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => break,
             };
             expression.push_str(&part);
@@ -638,7 +638,7 @@ proptest! {
             Stage::Unpack,
         ];
         let labels = stream();
-        let record = Record { timestamp: 0, line: &line, labels: &labels, metadata: &[("k", "v")] };
+        let record = PipelineInput { timestamp: 0, line: &line, labels: &labels, metadata: &[("k", "v")] };
         prop_assert!(Pipeline::new(&stages).unwrap().run(&record).is_some());
         if let Ok(path) = path {
             prop_assert!(path.run(&record).is_some());
@@ -647,7 +647,7 @@ proptest! {
 
     #[test]
     fn decolorize_never_lengthens_a_line_and_leaves_plain_text_unchanged(line in "[\u{1b}\u{9b}\\[\\]();0-9mKé \u{7}\\\\x]{0,24}") {
-        let once = through(&[Stage::Decolorize], &none(), &[], &line).unwrap().0;
+        let once = run_stages(&[Stage::Decolorize], &none(), &[], &line).unwrap().0;
         prop_assert!(once.len() <= line.len());
         if !line.contains(['\u{1b}', '\u{9b}']) {
             prop_assert_eq!(once, line);

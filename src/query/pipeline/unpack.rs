@@ -3,61 +3,61 @@
 
 use std::borrow::Cow;
 
-use super::fields::{Failure, named};
-use super::json::{Reader, Value};
-use super::{Broken, Processed};
+use super::fields::{PipelineErrorKind, into_label_name};
+use super::json::{JsonReader, JsonValue};
+use super::{LineParseError, ProcessedRecord};
 
 const ENTRY: &str = "_entry";
 
-struct Packed<'l> {
+struct PackedEntry<'l> {
     entry: Cow<'l, str>,
     labels: Vec<(Cow<'l, str>, Cow<'l, str>)>,
 }
 
-pub(super) fn unpack(record: &mut Processed<'_>) {
+pub(super) fn unpack(record: &mut ProcessedRecord<'_>) {
     let packed = match &record.line {
         Cow::Borrowed(line) => read(line),
-        Cow::Owned(line) => read(line).map(|packed| packed.map(Packed::into_owned)),
+        Cow::Owned(line) => read(line).map(|packed| packed.map(PackedEntry::into_owned)),
     };
     let packed = match packed {
         Ok(packed) => packed,
-        Err(Broken { failure, details }) => return record.fields.fail(failure, details),
+        Err(LineParseError { failure, details }) => return record.fields.set_error(failure, details),
     };
-    let Some(Packed { entry, labels }) = packed else { return };
+    let Some(PackedEntry { entry, labels }) = packed else { return };
     if let Err(full) = labels.into_iter().try_for_each(|(name, value)| record.fields.extract(name, value)) {
-        record.fields.fail(Failure::Limit, full.to_string());
+        record.fields.set_error(PipelineErrorKind::Limit, full.to_string());
     }
     record.line = entry;
 }
 
 /// Returns `None` if the object has no `_entry`. Non-string values are skipped.
-fn read(line: &str) -> Result<Option<Packed<'_>>, Broken> {
+fn read(line: &str) -> Result<Option<PackedEntry<'_>>, LineParseError> {
     let mut entry = None;
     let mut labels = Vec::new();
-    let mut reader = Reader::new(line);
+    let mut reader = JsonReader::new(line);
     reader.object(&mut |reader, key| {
         match reader.value()? {
-            Value::Text(text) if key == ENTRY => {
+            JsonValue::Text(text) if key == ENTRY => {
                 entry.get_or_insert(text);
             }
-            Value::Text(text) => {
-                let name = named(key);
+            JsonValue::Text(text) => {
+                let name = into_label_name(key);
                 if !name.is_empty() {
                     labels.push((name, text))
                 }
             }
-            Value::Plain(_) | Value::Null | Value::Nested(_) => {}
+            JsonValue::Plain(_) | JsonValue::Null | JsonValue::Nested(_) => {}
         }
         Ok(())
     })?;
     reader.end()?;
-    Ok(entry.map(|entry| Packed { entry, labels }))
+    Ok(entry.map(|entry| PackedEntry { entry, labels }))
 }
 
-impl Packed<'_> {
-    fn into_owned<'a>(self) -> Packed<'a> {
+impl PackedEntry<'_> {
+    fn into_owned<'a>(self) -> PackedEntry<'a> {
         let owned = |text: Cow<'_, str>| Cow::Owned(text.into_owned());
         let labels = self.labels.into_iter().map(|(name, value)| (owned(name), owned(value))).collect();
-        Packed { entry: owned(self.entry), labels }
+        PackedEntry { entry: owned(self.entry), labels }
     }
 }

@@ -1,38 +1,38 @@
 //! The `| unwrap` clause, which takes a record's sample value from a label.
 
-use super::fields::{Failure, Fields};
-use super::labels::{LabelCondition, number};
-use crate::ast::{Convert, Grouping, Unwrap};
+use super::fields::{PipelineErrorKind, RecordLabels};
+use super::labels::{CompiledLabelFilter, number};
+use crate::ast::{UnwrapConversion, Grouping, Unwrap};
 use crate::error::QueryError;
 use crate::quantity;
 
 /// A compiled `unwrap` clause.
-pub struct Unwrapped {
+pub struct CompiledUnwrap {
     label: String,
-    convert: Convert,
-    filters: Vec<LabelCondition>,
+    convert: UnwrapConversion,
+    filters: Vec<CompiledLabelFilter>,
 }
 
-impl Unwrapped {
+impl CompiledUnwrap {
     /// Returns `QueryError::Parse` if one of the clause's label filters is invalid.
     pub fn new(unwrap: &Unwrap) -> Result<Self, QueryError> {
-        let filters = unwrap.filters.iter().map(LabelCondition::new).collect::<Result<_, _>>()?;
+        let filters = unwrap.filters.iter().map(CompiledLabelFilter::new).collect::<Result<_, _>>()?;
         Ok(Self { label: unwrap.label.clone(), convert: unwrap.convert, filters })
     }
 
     /// Returns the record's sample value and removes its label, unless `grouping` groups by it. A value that cannot be converted is 0 and
     /// sets `__error__`. Returns `None` if the label is missing or empty, or the record fails the clause's filters.
-    pub fn read(&self, fields: &mut Fields<'_>, grouping: Option<&Grouping>) -> Option<f64> {
+    pub fn read(&self, fields: &mut RecordLabels<'_>, grouping: Option<&Grouping>) -> Option<f64> {
         let text = fields.get(&self.label).filter(|text| !text.is_empty())?;
         let (value, what) = match self.convert {
-            Convert::Number => (number(text), "a number"),
-            Convert::Duration | Convert::DurationSeconds => (quantity::nanoseconds(text).map(seconds), "a duration"),
-            Convert::Bytes => (quantity::bytes(text).map(|bytes| bytes as f64), "a number of bytes"),
+            UnwrapConversion::Number => (number(text), "a number"),
+            UnwrapConversion::Duration | UnwrapConversion::DurationSeconds => (quantity::nanoseconds(text).map(seconds), "a duration"),
+            UnwrapConversion::Bytes => (quantity::bytes(text).map(|bytes| bytes as f64), "a number of bytes"),
         };
         if value.is_none() {
-            fields.fail(Failure::Sample, format!("the value of {} is not {what}", self.label));
+            fields.set_error(PipelineErrorKind::Sample, format!("the value of {} is not {what}", self.label));
         }
-        if !self.filters.iter().all(|filter| filter.holds(fields)) {
+        if !self.filters.iter().all(|filter| filter.matches(fields)) {
             return None;
         }
         if !matches!(grouping, Some(Grouping::By(names)) if names.contains(&self.label)) {

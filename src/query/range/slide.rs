@@ -1,17 +1,17 @@
 //! Generic sliding-window aggregation. It takes a constant number of joins per item, however much the windows overlap.
 
-use super::Run;
+use super::PointRange;
 
 /// A two-stack queue of the items in the window. Each entry of `older` is already joined with all later entries of `older`, so the oldest
 /// item can be removed without recomputing.
-struct Window<T> {
+struct SlidingWindow<T> {
     /// Suffix aggregates with the oldest last, each with the end of its item's point range.
     older: Vec<(u32, T)>,
     newer: Vec<(u32, T)>,
     joined_newer: Option<T>,
 }
 
-impl<T: Clone> Window<T> {
+impl<T: Clone> SlidingWindow<T> {
     fn push(&mut self, past: u32, item: T, join: impl Fn(&mut T, &T)) {
         match &mut self.joined_newer {
             Some(joined) => join(joined, &item),
@@ -21,7 +21,7 @@ impl<T: Clone> Window<T> {
     }
 
     /// Removes the items whose point range ends at or before `point`.
-    fn leave(&mut self, point: u32, join: impl Fn(&mut T, &T)) {
+    fn evict(&mut self, point: u32, join: impl Fn(&mut T, &T)) {
         loop {
             if self.older.is_empty() {
                 self.joined_newer = None;
@@ -42,18 +42,18 @@ impl<T: Clone> Window<T> {
 /// For each point below `points` that has items, emits the join of all items whose range contains it. The starts and the ends of the ranges
 /// must both be non-decreasing. `join` adds a later item to an earlier one.
 pub(super) fn slide<T: Clone>(
-    items: Vec<(Run, T)>,
+    items: Vec<(PointRange, T)>,
     points: u32,
     join: impl Fn(&mut T, &T),
     mut emit: impl FnMut(u32, &T),
 ) {
-    let mut window = Window { older: Vec::new(), newer: Vec::new(), joined_newer: None };
+    let mut window = SlidingWindow { older: Vec::new(), newer: Vec::new(), joined_newer: None };
     let mut items = items.into_iter().peekable();
     for point in 0..points {
         while let Some(((_, past), item)) = items.next_if(|((first, _), _)| *first <= point) {
             window.push(past, item, &join);
         }
-        window.leave(point, &join);
+        window.evict(point, &join);
         match (window.older.last(), &window.joined_newer) {
             (Some((_, older)), Some(newer)) => {
                 let mut joined = older.clone();
@@ -79,16 +79,16 @@ mod tests {
             points in 0_u32..20,
         ) {
             let (mut first, mut past) = (0, 1);
-            let items: Vec<(Run, String)> = steps.iter().zip('a'..).map(|((begin, end), letter)| {
+            let items: Vec<(PointRange, String)> = steps.iter().zip('a'..).map(|((begin, end), character)| {
                 first += begin;
                 past = (past + end).max(first + 1);
-                ((first, past), letter.to_string())
+                ((first, past), character.to_string())
             }).collect();
             let mut found = Vec::new();
             slide(items.clone(), points, |left, right| left.push_str(right), |point, all| found.push((point, all.clone())));
             let at = |point| items.iter().filter(move |((first, past), _)| (*first..*past).contains(&point));
             let expected: Vec<(u32, String)> = (0..points)
-                .map(|point| (point, at(point).map(|(_, letter)| letter.as_str()).collect()))
+                .map(|point| (point, at(point).map(|(_, character)| character.as_str()).collect()))
                 .filter(|(_, all): &(u32, String)| !all.is_empty())
                 .collect();
             prop_assert_eq!(found, expected);

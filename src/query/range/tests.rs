@@ -6,7 +6,7 @@ use super::*;
 
 const SECOND: i64 = 1_000_000_000;
 
-fn fold_all(keep: Keep, points: Points, window: i64, samples: &[Sample]) -> Folds {
+fn fold_all(keep: FoldKind, points: EvalPoints, window: i64, samples: &[Sample]) -> Folds {
     let mut folds = Folds::new();
     for sample in samples {
         let Some(run) = run(points, window, sample.timestamp) else { continue };
@@ -16,7 +16,7 @@ fn fold_all(keep: Keep, points: Points, window: i64, samples: &[Sample]) -> Fold
 }
 
 /// Evaluates one window directly. The samples must be sorted by key.
-fn plain(op: RangeOp, q: f64, window: i64, at: i64, samples: &[Sample]) -> Option<f64> {
+fn reference_value(op: RangeOp, q: f64, window: i64, at: i64, samples: &[Sample]) -> Option<f64> {
     let values: Vec<f64> = samples.iter().map(|sample| sample.value).collect();
     let (count, sum) = (values.len() as f64, values.iter().sum::<f64>());
     let variance = values.iter().map(|value| (value - sum / count).powi(2)).sum::<f64>() / count;
@@ -41,9 +41,9 @@ fn plain(op: RangeOp, q: f64, window: i64, at: i64, samples: &[Sample]) -> Optio
             at(rank.floor()) + (at(rank.ceil()) - at(rank.floor())) * rank.fract()
         }
         RangeOp::RateCounter => {
-            let mut stretches = samples.iter().map(|sample| Stretch::new(*sample));
-            let mut whole = stretches.next()?;
-            stretches.for_each(|next| whole.go_on(&next));
+            let mut spans = samples.iter().map(|sample| CounterSpan::new(*sample));
+            let mut whole = spans.next()?;
+            spans.for_each(|next| whole.append(&next));
             whole.rate(at, window)
         }
     })
@@ -65,7 +65,7 @@ proptest! {
         window in 1..40_i64,
         after in 1..200_i64,
     ) {
-        let points = Points { start, step, count };
+        let points = EvalPoints { start, step, count };
         let timestamp = start - window + after;
         if timestamp > points.end() {
             return Ok(());
@@ -86,8 +86,8 @@ proptest! {
         q in 0.0..1.0_f64,
         (step, count, window) in (1..9_i64, 1_u32..12, 1..40_i64),
     ) {
-        let Some(keep) = Keep::of(op) else { return Ok(()) };
-        let points = Points { start: 0, step, count };
+        let Some(keep) = FoldKind::of(op) else { return Ok(()) };
+        let points = EvalPoints { start: 0, step, count };
         let inside = |(at, ..): &&(i64, u32, f64)| *at > -window && *at <= points.end();
         let samples: Vec<Sample> = numbers
             .iter()
@@ -95,8 +95,8 @@ proptest! {
             .zip(0..)
             .map(|(&(timestamp, shard, value), offset)| Sample { timestamp, shard, offset, value })
             .collect();
-        let windows = Windows { op, parameter: Some(q), window, points };
-        let whole = windows.folded(fold_all(keep, points, window, &samples));
+        let windows = RangeEvaluator { op, parameter: Some(q), window, points };
+        let whole = windows.evaluate_folds(fold_all(keep, points, window, &samples));
         let shuffled: Vec<Sample> = order.iter().filter_map(|at| samples.get(*at)).copied().collect();
         let mut merged = Folds::new();
         for part in part_order {
@@ -106,7 +106,7 @@ proptest! {
                 merged.entry(run).and_modify(|held| held.merge(&fold)).or_insert(fold);
             }
         }
-        prop_assert_eq!(windows.folded(merged), whole.clone());
+        prop_assert_eq!(windows.evaluate_folds(merged), whole.clone());
         let mut sorted = samples;
         sorted.sort_by_key(Sample::key);
         let mut expected = Vec::new();
@@ -114,21 +114,21 @@ proptest! {
             let at = points.at(point);
             let inside = sorted.iter().filter(|sample| sample.timestamp > at - window && sample.timestamp <= at);
             let inside: Vec<Sample> = inside.copied().collect();
-            expected.extend(plain(op, q, window, at, &inside).map(|value| (point, value)));
+            expected.extend(reference_value(op, q, window, at, &inside).map(|value| (point, value)));
         }
         prop_assert!(close(&whole, &expected), "{whole:?} {expected:?}");
     }
 }
 
 fn at_one_point(op: RangeOp, parameter: Option<f64>, numbers: &[(i64, f64)]) -> Option<f64> {
-    let points = Points { start: 60 * SECOND, step: SECOND, count: 1 };
+    let points = EvalPoints { start: 60 * SECOND, step: SECOND, count: 1 };
     let samples: Vec<Sample> = numbers
         .iter()
         .zip(0..)
         .map(|((second, value), offset)| Sample { timestamp: second * SECOND, shard: 0, offset, value: *value })
         .collect();
-    let folds = fold_all(Keep::of(op).unwrap(), points, 60 * SECOND, &samples);
-    Windows { op, parameter, window: 60 * SECOND, points }.folded(folds).first().map(|(_, value)| *value)
+    let folds = fold_all(FoldKind::of(op).unwrap(), points, 60 * SECOND, &samples);
+    RangeEvaluator { op, parameter, window: 60 * SECOND, points }.evaluate_folds(folds).first().map(|(_, value)| *value)
 }
 
 #[test]
@@ -185,11 +185,11 @@ fn rate_counter_handles_resets_and_extrapolates_to_the_window_edges() {
 
 #[test]
 fn counts_convert_to_rates_and_absent_fills_the_remaining_points() {
-    let points = Points { start: 0, step: SECOND, count: 4 };
-    let windows = |op| Windows { op, parameter: None, window: 5 * SECOND, points };
-    assert_eq!(windows(RangeOp::CountOverTime).counted(vec![(0, 10), (2, 5)]), [(0, 10.0), (2, 5.0)]);
-    assert_eq!(windows(RangeOp::Rate).counted(vec![(0, 10)]), [(0, 2.0)]);
-    assert_eq!(windows(RangeOp::BytesRate).counted(vec![(0, 10)]), [(0, 2.0)]);
+    let points = EvalPoints { start: 0, step: SECOND, count: 4 };
+    let windows = |op| RangeEvaluator { op, parameter: None, window: 5 * SECOND, points };
+    assert_eq!(windows(RangeOp::CountOverTime).evaluate_counts(vec![(0, 10), (2, 5)]), [(0, 10.0), (2, 5.0)]);
+    assert_eq!(windows(RangeOp::Rate).evaluate_counts(vec![(0, 10)]), [(0, 2.0)]);
+    assert_eq!(windows(RangeOp::BytesRate).evaluate_counts(vec![(0, 10)]), [(0, 2.0)]);
     assert_eq!(windows(RangeOp::AbsentOverTime).absent([1, 3].into_iter()), [(0, 1.0), (2, 1.0)]);
     assert!(windows(RangeOp::AbsentOverTime).absent(0..4).is_empty());
 }

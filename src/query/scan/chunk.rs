@@ -5,45 +5,45 @@ use std::ops::RangeInclusive;
 
 use millpond_base::id::ShardId;
 use millpond_block::minutes::MINUTE;
-use millpond_block::picked::Picked;
-use millpond_block::records::Records;
+use millpond_block::selection::RowSelection;
+use millpond_block::records::RecordReader;
 use millpond_block::rows::{Projection, Rows, Stream, Summary};
-use millpond_block::{BlockError, Sorter};
+use millpond_block::{BlockError, FieldClassifier};
 
-use super::source::Source;
+use super::source::ChunkSource;
 use crate::error::QueryError;
-use crate::pipeline::{Pipeline, Verdict};
+use crate::pipeline::{Pipeline, StoredFilterResult};
 
-pub(super) struct Chunk<'a> {
+pub(super) struct OpenChunk<'a> {
     pub(super) shard: ShardId,
-    pub(super) source: &'a Source,
+    pub(super) source: &'a ChunkSource,
     pub(super) span: Summary,
-    pub(super) records: Records,
+    pub(super) records: RecordReader,
     /// For each stream, the earliest visible timestamp, or `None` if the stream is excluded.
-    pub(super) shown: Vec<Option<i64>>,
+    pub(super) visible_from: Vec<Option<i64>>,
 }
 
-impl Chunk<'_> {
+impl OpenChunk<'_> {
     /// Adds the chunk's location to a block error.
-    pub(super) fn read<T>(&self, outcome: Result<T, BlockError>) -> Result<T, QueryError> {
-        outcome.map_err(|error| self.source.damaged(self.shard, &error))
+    pub(super) fn with_location<T>(&self, outcome: Result<T, BlockError>) -> Result<T, QueryError> {
+        outcome.map_err(|error| self.source.query_error(self.shard, &error))
     }
 
     /// Selects the visible rows within a time range.
-    pub(super) fn pick(&self, time: &RangeInclusive<i64>) -> Result<Picked, QueryError> {
-        if let Some(picked) = self.pick_minutes(time)? {
+    pub(super) fn select_rows(&self, time: &RangeInclusive<i64>) -> Result<RowSelection, QueryError> {
+        if let Some(picked) = self.select_rows_by_minute(time)? {
             return Ok(picked);
         }
-        let mut picked = Picked::default();
+        let mut picked = RowSelection::default();
         for (stream, run) in self.records.runs() {
-            let Some(from) = self.shown[*stream as usize] else { continue };
+            let Some(from) = self.visible_from[*stream as usize] else { continue };
             let (first, last) = (from.max(*time.start()), *time.end());
             if first <= self.span.min_timestamp && last >= self.span.max_timestamp {
                 picked.push(run.clone());
                 continue;
             }
-            let times = self.read(self.records.timestamps())?;
-            if self.records.ascend() {
+            let times = self.with_location(self.records.timestamps())?;
+            if self.records.is_time_sorted() {
                 let of_run = &times[run.start as usize..run.end as usize];
                 let at = |point: usize| run.start + u32::try_from(point).expect("bounded by BLOCK_ROWS_MAX");
                 let start = of_run.partition_point(|time| *time < first);
@@ -59,52 +59,52 @@ impl Chunk<'_> {
 
     /// Like `pick`, but uses the per-minute row counts instead of timestamps. Returns `None` if the range is not aligned to minutes or the
     /// counts cannot be used.
-    fn pick_minutes(&self, time: &RangeInclusive<i64>) -> Result<Option<Picked>, QueryError> {
+    fn select_rows_by_minute(&self, time: &RangeInclusive<i64>) -> Result<Option<RowSelection>, QueryError> {
         let (after, through) = (time.start().saturating_sub(1), *time.end());
         let is_whole = self.span.min_timestamp > after && self.span.max_timestamp <= through;
-        if is_whole || after % MINUTE != 0 || through % MINUTE != 0 || !self.is_shown() {
+        if is_whole || after % MINUTE != 0 || through % MINUTE != 0 || !self.has_no_partly_hidden_stream() {
             return Ok(None);
         }
-        let (mut picked, mut next) = (Picked::default(), 0);
+        let (mut picked, mut next) = (RowSelection::default(), 0);
         let mut pick = |stream: u32, end: i64, rows: u32| {
-            if self.shown[stream as usize].is_some() && end > after && end <= through {
+            if self.visible_from[stream as usize].is_some() && end > after && end <= through {
                 picked.push(next..next + rows);
             }
             next += rows;
         };
-        Ok(self.read(self.records.minutes(&mut pick))?.then_some(picked))
+        Ok(self.with_location(self.records.minutes(&mut pick))?.then_some(picked))
     }
 
     /// Returns true if every stream in the chunk is either fully visible or fully excluded.
-    pub(super) fn is_shown(&self) -> bool {
-        self.shown.iter().flatten().all(|from| *from <= self.span.min_timestamp)
+    pub(super) fn has_no_partly_hidden_stream(&self) -> bool {
+        self.visible_from.iter().flatten().all(|from| *from <= self.span.min_timestamp)
     }
 
     /// Removes the rows that fail the pipeline's leading line filters.
-    pub(super) fn narrow(&self, pipeline: &Pipeline, rows: &mut Picked) -> Result<(), QueryError> {
-        let filters = pipeline.leading();
-        if rows.is_empty() || filters.is_empty() { Ok(()) } else { self.read(filters.narrow(&self.records, rows)) }
+    pub(super) fn apply_line_filters(&self, pipeline: &Pipeline, rows: &mut RowSelection) -> Result<(), QueryError> {
+        let filters = pipeline.leading_line_filters();
+        if rows.is_empty() || filters.is_empty() { Ok(()) } else { self.with_location(filters.filter_rows(&self.records, rows)) }
     }
 
     /// Removes the rows that fail the pipeline's filters on stored labels. Returns true if the remaining rows need no more processing:
     /// there are no other stages, and no row has an error.
-    pub(super) fn judge(&self, pipeline: &Pipeline, rows: &mut Picked) -> Result<bool, QueryError> {
-        if rows.is_empty() || !pipeline.has_conditions() {
-            return Ok(pipeline.is_plain());
+    pub(super) fn apply_stored_filters(&self, pipeline: &Pipeline, rows: &mut RowSelection) -> Result<bool, QueryError> {
+        if rows.is_empty() || !pipeline.has_stored_filters() {
+            return Ok(pipeline.has_only_line_filters());
         }
-        let (mut kept, mut clean) = (Picked::default(), true);
-        let mut conditions = Conditions { pipeline, streams: self.records.streams() };
+        let (mut kept, mut clean) = (RowSelection::default(), true);
+        let mut conditions = StoredFilterClassifier { pipeline, streams: self.records.streams() };
         let mut keep = |run, class| {
             kept.push(run);
             clean &= class != WITH_ERROR;
         };
-        self.read(self.records.sort(rows, &mut conditions, &mut keep))?;
+        self.with_location(self.records.classify(rows, &mut conditions, &mut keep))?;
         *rows = kept;
-        Ok(clean && pipeline.is_judged())
+        Ok(clean && pipeline.needs_only_stored_data())
     }
 
-    pub(super) fn rows(&self, rows: &Picked, projection: Projection) -> Result<Rows, QueryError> {
-        self.read(self.records.read(rows, projection))
+    pub(super) fn decode_rows(&self, rows: &RowSelection, projection: Projection) -> Result<Rows, QueryError> {
+        self.with_location(self.records.read(rows, projection))
     }
 }
 
@@ -112,25 +112,25 @@ impl Chunk<'_> {
 const WITH_ERROR: u32 = 1;
 
 /// Classifies rows by the pipeline's filters on stored labels.
-struct Conditions<'a> {
+struct StoredFilterClassifier<'a> {
     pipeline: &'a Pipeline,
     streams: &'a [Stream],
 }
 
-impl Sorter for Conditions<'_> {
-    fn tells(&self, name: &str) -> bool {
-        self.pipeline.tells(name)
+impl FieldClassifier for StoredFilterClassifier<'_> {
+    fn uses_field(&self, name: &str) -> bool {
+        self.pipeline.reads_field(name)
     }
 
-    fn wants(&self, stream: u32, fields: &[(&str, &str)]) -> bool {
-        self.pipeline.verdict(&self.streams[stream as usize].labels, fields) != Verdict::Fails
+    fn may_match(&self, stream: u32, fields: &[(&str, &str)]) -> bool {
+        self.pipeline.check_stored_labels(&self.streams[stream as usize].labels, fields) != StoredFilterResult::Fails
     }
 
     fn class(&mut self, stream: u32, fields: &[(&str, &str)]) -> Option<u32> {
-        match self.pipeline.verdict(&self.streams[stream as usize].labels, fields) {
-            Verdict::Fails => None,
-            Verdict::Passes => Some(0),
-            Verdict::PassesWithError => Some(WITH_ERROR),
+        match self.pipeline.check_stored_labels(&self.streams[stream as usize].labels, fields) {
+            StoredFilterResult::Fails => None,
+            StoredFilterResult::Passes => Some(0),
+            StoredFilterResult::PassesWithError => Some(WITH_ERROR),
         }
     }
 }

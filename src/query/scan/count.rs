@@ -6,27 +6,27 @@ use std::ops::Range;
 use millpond_base::label::Labels;
 use millpond_base::limits::QUERY_BYTES_MAX;
 use millpond_block::minutes::MINUTE;
-use millpond_block::picked::Picked;
+use millpond_block::selection::RowSelection;
 use millpond_block::rows::{Projection, Rows, Stream, Summary};
-use millpond_block::{Classifier, Sorter, Varying};
+use millpond_block::{LineClassifier, FieldClassifier, VariableSpan};
 
-use super::chunk::Chunk;
-use super::sample::{behind, process, read_lines, series_of};
-use super::wants::Known;
-use super::{Paced, Taken};
+use super::chunk::OpenChunk;
+use super::sample::{skip_rows, process, needs_lines, series_of};
+use super::stream_filter::PerStreamCache;
+use super::{ScanControlFn, ChunkProgress};
 use crate::ast::Grouping;
 use crate::error::QueryError;
 use crate::partial::{CountSeries, pairs};
-use crate::pipeline::{Pipeline, Record, Verdict, is_among, shown_name};
-use crate::plan::{CountQuery, Points};
-use crate::range::{Run, run, stretch};
+use crate::pipeline::{Pipeline, PipelineInput, StoredFilterResult, matches_any_name, visible_name};
+use crate::plan::{CountQuery, EvalPoints};
+use crate::range::{PointRange, run, stretch};
 
 /// A conservative estimate of the memory used by a series, excluding its labels and counts.
 const SERIES_BYTES: usize = 256;
 
 /// Merges a record's stream labels and metadata into one label set. A field that collides with a label gets the suffix `_extracted`.
-pub fn folded<'a>(labels: &'a Labels, metadata: impl Iterator<Item = (&'a str, &'a str)>) -> Labels {
-    let fields = metadata.map(|(name, value)| (shown_name(labels, name).into(), Box::from(value)));
+pub fn merged_labels<'a>(labels: &'a Labels, metadata: impl Iterator<Item = (&'a str, &'a str)>) -> Labels {
+    let fields = metadata.map(|(name, value)| (visible_name(labels, name).into(), Box::from(value)));
     let labels = labels.iter().map(|(name, value)| (Box::from(name), Box::from(value)));
     Labels::new::<Box<str>, Box<str>>(labels.chain(fields))
 }
@@ -40,19 +40,19 @@ pub(super) fn keeps(grouping: &Grouping, name: &str) -> bool {
 }
 
 /// Returns the labels of the group that a series belongs to.
-pub fn grouped(grouping: &Grouping, labels: &Labels) -> Labels {
+pub fn group_labels(grouping: &Grouping, labels: &Labels) -> Labels {
     Labels::new(labels.iter().filter(|(name, _)| keeps(grouping, name)))
 }
 
 /// Per-point counts stored as a difference array, so a record takes two updates however many windows contain it.
-enum Tally {
+enum PointCounts {
     /// Unsorted (point, difference) pairs.
     Sparse(Vec<(u32, i64)>),
     /// One difference per point.
     Dense(Vec<i64>),
 }
 
-impl Tally {
+impl PointCounts {
     /// Adds `amount` to the points in `first..past`.
     fn add(&mut self, points: u32, first: u32, past: u32, amount: i64) {
         if let Self::Sparse(differences) = self
@@ -103,16 +103,16 @@ impl Tally {
 }
 
 /// The counts of one series.
-struct Tallied {
+struct SeriesCounts {
     labels: Labels,
-    records: Tally,
+    records: PointCounts,
     /// Line bytes, if requested.
-    bytes: Option<Tally>,
+    bytes: Option<PointCounts>,
 }
 
-impl Tallied {
+impl SeriesCounts {
     /// Adds a number of records and their line bytes to a range of points.
-    fn add(&mut self, points: u32, (first, past): Run, records: usize, bytes: usize) {
+    fn add(&mut self, points: u32, (first, past): PointRange, records: usize, bytes: usize) {
         self.records.add(points, first, past, i64::try_from(records).expect("a block's row count fits in an i64"));
         if let Some(tally) = &mut self.bytes {
             tally.add(points, first, past, i64::try_from(bytes).expect("a size in memory fits in an i64"));
@@ -120,7 +120,7 @@ impl Tallied {
     }
 
     fn held_bytes(&self) -> usize {
-        labels_bytes(&self.labels) + self.records.bytes() + self.bytes.as_ref().map_or(0, Tally::bytes)
+        labels_bytes(&self.labels) + self.records.bytes() + self.bytes.as_ref().map_or(0, PointCounts::bytes)
     }
 
     /// Returns the record or byte count at each point that has a record.
@@ -136,37 +136,37 @@ impl Tallied {
     }
 }
 
-pub(super) struct Counter {
+pub(super) struct WindowCounter {
     pipeline: Pipeline,
     /// Whether lines must be decoded.
     lines: bool,
     bytes_of_lines: bool,
     window: i64,
-    points: Points,
+    points: EvalPoints,
     grouping: Option<Grouping>,
-    series: Vec<Tallied>,
+    series: Vec<SeriesCounts>,
     indexes: BTreeMap<Labels, u32>,
     /// Caches the series of each stream, for records whose metadata does not affect grouping.
-    by_stream: Known<u32>,
+    by_stream: PerStreamCache<u32>,
 }
 
-impl Counter {
+impl WindowCounter {
     pub(super) fn new(query: &CountQuery) -> Result<Self, QueryError> {
         Ok(Self {
             pipeline: Pipeline::new(&query.logs.stages)?,
-            lines: query.bytes || read_lines(&query.logs.stages),
+            lines: query.bytes || needs_lines(&query.logs.stages),
             bytes_of_lines: query.bytes,
             window: query.window,
             points: query.points,
             grouping: query.grouping.clone(),
             series: Vec::new(),
             indexes: BTreeMap::new(),
-            by_stream: Known::default(),
+            by_stream: PerStreamCache::default(),
         })
     }
 
     pub(super) fn may_hold(&self, chunk: &Summary) -> bool {
-        chunk.meets(&self.points.reach(self.window))
+        chunk.overlaps(&self.points.covered_range(self.window))
     }
 
     pub(super) fn pipeline(&self) -> &Pipeline {
@@ -174,57 +174,57 @@ impl Counter {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.series.iter().map(Tallied::held_bytes).sum()
+        self.series.iter().map(SeriesCounts::held_bytes).sum()
     }
 
     /// Counts the matching records of a chunk.
-    pub(super) fn read(&mut self, chunk: &Chunk<'_>, pace: Paced<'_>) -> Result<Taken, QueryError> {
-        let taken = match self.tally_minutes(chunk)? {
-            Some(seen) => Taken { seen, left: Picked::default() },
-            None => self.read_rows(chunk, pace)?,
+    pub(super) fn read(&mut self, chunk: &OpenChunk<'_>, control: ScanControlFn<'_>) -> Result<ChunkProgress, QueryError> {
+        let taken = match self.count_by_minute(chunk)? {
+            Some(matched) => ChunkProgress { matched, remaining: RowSelection::default() },
+            None => self.read_rows(chunk, control)?,
         };
         if self.bytes() > QUERY_BYTES_MAX { Err(QueryError::Memory { max: QUERY_BYTES_MAX }) } else { Ok(taken) }
     }
 
-    fn read_rows(&mut self, chunk: &Chunk<'_>, pace: Paced<'_>) -> Result<Taken, QueryError> {
-        let mut rows = chunk.pick(&self.points.reach(self.window))?;
-        let seen = rows.len() as u64;
-        chunk.narrow(&self.pipeline, &mut rows)?;
-        if rows.is_empty() || self.pipeline.is_judged() && self.tally(chunk, &rows)? {
-            return Ok(Taken { seen, left: Picked::default() });
+    fn read_rows(&mut self, chunk: &OpenChunk<'_>, control: ScanControlFn<'_>) -> Result<ChunkProgress, QueryError> {
+        let mut rows = chunk.select_rows(&self.points.covered_range(self.window))?;
+        let matched = rows.len() as u64;
+        chunk.apply_line_filters(&self.pipeline, &mut rows)?;
+        if rows.is_empty() || self.pipeline.needs_only_stored_data() && self.count_by_stored_labels(chunk, &rows)? {
+            return Ok(ChunkProgress { matched, remaining: RowSelection::default() });
         }
-        chunk.judge(&self.pipeline, &mut rows)?;
-        if rows.is_empty() || self.tally_by_variables(chunk, &rows)? {
-            return Ok(Taken { seen, left: Picked::default() });
+        chunk.apply_stored_filters(&self.pipeline, &mut rows)?;
+        if rows.is_empty() || self.count_by_variables(chunk, &rows)? {
+            return Ok(ChunkProgress { matched, remaining: RowSelection::default() });
         }
-        Ok(Taken { seen, left: self.work(chunk, rows, pace)? })
+        Ok(ChunkProgress { matched, remaining: self.process_rows(chunk, rows, control)? })
     }
 
     /// Runs the pipeline on rows that passed the leading filters, and counts them. Returns the rows that are still unprocessed.
-    pub(super) fn work(&mut self, chunk: &Chunk<'_>, rows: Picked, pace: Paced<'_>) -> Result<Picked, QueryError> {
-        let done = self.process(&chunk.rows(&rows, Projection { lines: self.lines, metadata: true })?, pace)?;
-        Ok(behind(rows, done))
+    pub(super) fn process_rows(&mut self, chunk: &OpenChunk<'_>, rows: RowSelection, control: ScanControlFn<'_>) -> Result<RowSelection, QueryError> {
+        let done = self.process(&chunk.decode_rows(&rows, Projection { lines: self.lines, metadata: true })?, control)?;
+        Ok(skip_rows(rows, done))
     }
 
     /// A fast path that uses the chunk's per-minute row counts. It applies if all windows are aligned to minutes and the query depends only
     /// on stream labels. Returns the number of matching records, or `None` if it does not apply.
-    fn tally_minutes(&mut self, chunk: &Chunk<'_>) -> Result<Option<u64>, QueryError> {
-        let Points { start, step, count } = self.points;
+    fn count_by_minute(&mut self, chunk: &OpenChunk<'_>) -> Result<Option<u64>, QueryError> {
+        let EvalPoints { start, step, count } = self.points;
         let are_minutes = [start, self.window, if count > 1 { step } else { 0 }].iter().all(|time| time % MINUTE == 0);
-        let is_plain = self.pipeline.is_plain() && self.pipeline.leading().is_empty() && !self.bytes_of_lines;
-        if !(are_minutes && is_plain && chunk.is_shown()) || self.windows_of(chunk).is_some() {
+        let is_plain = self.pipeline.has_only_line_filters() && self.pipeline.leading_line_filters().is_empty() && !self.bytes_of_lines;
+        if !(are_minutes && is_plain && chunk.has_no_partly_hidden_stream()) || self.common_point_range(chunk).is_some() {
             return Ok(None);
         }
         let Self { grouping, series, indexes, by_stream, window, .. } = self;
-        if chunk.read(chunk.records.has_field(&|name| tells_apart(grouping.as_ref(), name)))? {
+        if chunk.with_location(chunk.records.has_field(&|name| affects_grouping(grouping.as_ref(), name)))? {
             return Ok(None);
         }
         let mut class = |stream: &Stream| {
-            by_stream.of(stream, || index(series, indexes, labels_of(grouping.as_ref(), stream, &[]), false))
+            by_stream.get_or_insert_with(stream, || index(series, indexes, labels_of(grouping.as_ref(), stream, &[]), false))
         };
-        let streams = chunk.records.streams().iter().zip(&chunk.shown);
+        let streams = chunk.records.streams().iter().zip(&chunk.visible_from);
         let classes: Vec<Option<u32>> = streams.map(|(stream, shown)| shown.map(|_| class(stream))).collect();
-        let reach = self.points.reach(*window);
+        let reach = self.points.covered_range(*window);
         let mut seen = 0;
         let mut add = |stream: u32, end: i64, rows: u32| {
             let Some(class) = classes[stream as usize].filter(|_| reach.contains(&end)) else { return };
@@ -233,13 +233,13 @@ impl Counter {
                 series[class as usize].add(count, run, rows as usize, 0);
             }
         };
-        Ok(chunk.read(chunk.records.minutes(&mut add))?.then_some(seen))
+        Ok(chunk.with_location(chunk.records.minutes(&mut add))?.then_some(seen))
     }
 
-    fn process(&mut self, rows: &Rows, pace: Paced<'_>) -> Result<usize, QueryError> {
+    fn process(&mut self, rows: &Rows, control: ScanControlFn<'_>) -> Result<usize, QueryError> {
         let Self { pipeline, series, indexes, grouping, points, .. } = self;
         let run = |timestamp| run(*points, self.window, timestamp);
-        process(pipeline, rows, self.lines, run, pace, |_, run, processed| {
+        process(pipeline, rows, self.lines, run, control, |_, run, processed| {
             let labels = series_of(&processed.fields, grouping.as_ref())?;
             let index = index(series, indexes, labels, self.bytes_of_lines);
             series[index as usize].add(points.count, run, 1, processed.line.len());
@@ -249,19 +249,19 @@ impl Counter {
 
     /// A fast path for queries that need only timestamps, stream labels and metadata. Returns false without counting if a label filter
     /// produced an error.
-    fn tally(&mut self, chunk: &Chunk<'_>, rows: &Picked) -> Result<bool, QueryError> {
-        let windows = self.windows_of(chunk);
+    fn count_by_stored_labels(&mut self, chunk: &OpenChunk<'_>, rows: &RowSelection) -> Result<bool, QueryError> {
+        let windows = self.common_point_range(chunk);
         let Self { pipeline, grouping, series, indexes, by_stream, bytes_of_lines: bytes, points, .. } = self;
         let (grouping, streams, bytes) = (grouping.as_ref(), chunk.records.streams(), *bytes);
-        let mut stored = ByStored { pipeline, grouping, streams, series, indexes, by_stream, bytes, failed: false };
+        let mut stored = StoredLabelClassifier { pipeline, grouping, streams, series, indexes, by_stream, bytes, failed: false };
         let Some(windows) = windows else {
             let mut classes = Vec::new();
-            chunk.read(chunk.records.sort(rows, &mut stored, &mut |run, class| classes.push((run, class))))?;
+            chunk.with_location(chunk.records.classify(rows, &mut stored, &mut |run, class| classes.push((run, class))))?;
             return if stored.failed { Ok(false) } else { self.add_classes(chunk, classes).map(|()| true) };
         };
         let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
         let mut add = |class, rows| *counts.entry(class).or_default() += rows;
-        chunk.read(chunk.records.count(rows, &mut stored, &mut add))?;
+        chunk.with_location(chunk.records.count(rows, &mut stored, &mut add))?;
         if stored.failed {
             return Ok(false);
         }
@@ -273,20 +273,20 @@ impl Counter {
 
     /// A fast path for a `| json` stage whose relevant labels depend on only a few template variables. Returns false without counting if
     /// that cannot be proven or a line produces an error.
-    fn tally_by_variables(&mut self, chunk: &Chunk<'_>, rows: &Picked) -> Result<bool, QueryError> {
+    fn count_by_variables(&mut self, chunk: &OpenChunk<'_>, rows: &RowSelection) -> Result<bool, QueryError> {
         let (Some(mut names), Some(Grouping::By(by)), false) =
-            (self.pipeline.asks_json(), &self.grouping, self.bytes_of_lines)
+            (self.pipeline.json_filter_labels(), &self.grouping, self.bytes_of_lines)
         else {
             return Ok(false);
         };
         names.extend(by.iter().cloned());
-        if chunk.read(chunk.records.has_field(&|name| is_among(&names, name)))? {
+        if chunk.with_location(chunk.records.has_field(&|name| matches_any_name(&names, name)))? {
             return Ok(false);
         }
         let mut classes = Vec::new();
         let Self { pipeline, grouping, series, indexes, .. } = self;
         let streams = chunk.records.streams();
-        let mut found = ByVariables {
+        let mut found = JsonVariableClassifier {
             pipeline,
             names: &names,
             grouping: grouping.as_ref(),
@@ -296,7 +296,7 @@ impl Counter {
             failed: false,
         };
         let mut each = |run, class| classes.push((run, class));
-        if !chunk.read(chunk.records.classify_lines(rows, &mut found, &mut each))? || found.failed {
+        if !chunk.with_location(chunk.records.classify_lines(rows, &mut found, &mut each))? || found.failed {
             return Ok(false);
         }
         self.add_classes(chunk, classes)?;
@@ -305,15 +305,15 @@ impl Counter {
 
     /// Returns the point range shared by all of the chunk's records in the query range. Returns `None` if their ranges differ, or if bytes
     /// are counted.
-    fn windows_of(&self, chunk: &Chunk<'_>) -> Option<Option<Run>> {
-        let reach = self.points.reach(self.window);
+    fn common_point_range(&self, chunk: &OpenChunk<'_>) -> Option<Option<PointRange>> {
+        let reach = self.points.covered_range(self.window);
         let (run, within) = stretch(self.points, self.window, chunk.span.min_timestamp.max(*reach.start()));
         (!self.bytes_of_lines && within.contains(&chunk.span.max_timestamp.min(*reach.end()))).then_some(run)
     }
 
     /// Adds ranges of rows to their series.
-    fn add_classes(&mut self, chunk: &Chunk<'_>, classes: Vec<(Range<u32>, u32)>) -> Result<(), QueryError> {
-        if let Some(windows) = self.windows_of(chunk) {
+    fn add_classes(&mut self, chunk: &OpenChunk<'_>, classes: Vec<(Range<u32>, u32)>) -> Result<(), QueryError> {
+        if let Some(windows) = self.common_point_range(chunk) {
             if let Some(run) = windows {
                 let points = self.points.count;
                 classes.iter().for_each(|(rows, class)| self.series[*class as usize].add(points, run, rows.len(), 0));
@@ -321,12 +321,12 @@ impl Counter {
             return Ok(());
         }
         let lines = if self.bytes_of_lines {
-            let rows: Picked = classes.iter().map(|(rows, _)| rows.clone()).collect();
-            Some(chunk.rows(&rows, Projection { lines: true, metadata: false })?)
+            let rows: RowSelection = classes.iter().map(|(rows, _)| rows.clone()).collect();
+            Some(chunk.decode_rows(&rows, Projection { lines: true, metadata: false })?)
         } else {
             None
         };
-        let times = chunk.read(chunk.records.timestamps())?;
+        let times = chunk.with_location(chunk.records.timestamps())?;
         let mut before = 0;
         for (run, class) in classes {
             let times = &times[run.start as usize..run.end as usize];
@@ -356,9 +356,9 @@ impl Counter {
     pub(super) fn finish(self) -> Vec<CountSeries> {
         let count = self.points.count;
         let mut series: BTreeMap<Labels, Vec<(u32, u64)>> = BTreeMap::new();
-        for tallied in self.series {
-            let labels = tallied.labels.clone();
-            let points = tallied.points(count);
+        for counts in self.series {
+            let labels = counts.labels.clone();
+            let points = counts.points(count);
             if !points.is_empty() {
                 series.insert(labels, points);
             }
@@ -368,37 +368,37 @@ impl Counter {
 }
 
 /// Assigns records to series by their stream labels and metadata, dropping those that fail a filter on them.
-struct ByStored<'a> {
+struct StoredLabelClassifier<'a> {
     pipeline: &'a Pipeline,
     grouping: Option<&'a Grouping>,
     streams: &'a [Stream],
-    series: &'a mut Vec<Tallied>,
+    series: &'a mut Vec<SeriesCounts>,
     indexes: &'a mut BTreeMap<Labels, u32>,
-    by_stream: &'a mut Known<u32>,
+    by_stream: &'a mut PerStreamCache<u32>,
     bytes: bool,
     /// Set if a record passed with an error, which requires running the full pipeline.
     failed: bool,
 }
 
-impl Sorter for ByStored<'_> {
-    fn tells(&self, name: &str) -> bool {
-        self.pipeline.tells(name) || tells_apart(self.grouping, name)
+impl FieldClassifier for StoredLabelClassifier<'_> {
+    fn uses_field(&self, name: &str) -> bool {
+        self.pipeline.reads_field(name) || affects_grouping(self.grouping, name)
     }
 
-    fn wants(&self, stream: u32, fields: &[(&str, &str)]) -> bool {
-        self.pipeline.verdict(&self.streams[stream as usize].labels, fields) != Verdict::Fails
+    fn may_match(&self, stream: u32, fields: &[(&str, &str)]) -> bool {
+        self.pipeline.check_stored_labels(&self.streams[stream as usize].labels, fields) != StoredFilterResult::Fails
     }
 
     fn class(&mut self, stream: u32, fields: &[(&str, &str)]) -> Option<u32> {
         let stream = &self.streams[stream as usize];
-        match self.pipeline.verdict(&stream.labels, fields) {
-            Verdict::Fails => None,
-            Verdict::Passes => {
+        match self.pipeline.check_stored_labels(&stream.labels, fields) {
+            StoredFilterResult::Fails => None,
+            StoredFilterResult::Passes => {
                 let Self { grouping, series, indexes, by_stream, bytes, .. } = self;
                 let mut find = || index(series, indexes, labels_of(*grouping, stream, fields), *bytes);
-                Some(if fields.is_empty() { by_stream.of(stream, find) } else { find() })
+                Some(if fields.is_empty() { by_stream.get_or_insert_with(stream, find) } else { find() })
             }
-            Verdict::PassesWithError => {
+            StoredFilterResult::PassesWithError => {
                 self.failed = true;
                 None
             }
@@ -408,33 +408,33 @@ impl Sorter for ByStored<'_> {
 
 /// Returns the series labels of a record with this stream and metadata.
 fn labels_of(grouping: Option<&Grouping>, stream: &Stream, fields: &[(&str, &str)]) -> Labels {
-    let whole = folded(&stream.labels, fields.iter().copied());
+    let whole = merged_labels(&stream.labels, fields.iter().copied());
     match grouping {
-        Some(grouping) => grouped(grouping, &whole),
+        Some(grouping) => group_labels(grouping, &whole),
         None => whole,
     }
 }
 
 /// Assigns lines to series with a `| json` stage and label filters, based on the relevant template variables.
-struct ByVariables<'a> {
+struct JsonVariableClassifier<'a> {
     pipeline: &'a Pipeline,
     names: &'a [String],
     grouping: Option<&'a Grouping>,
     streams: &'a [Stream],
-    series: &'a mut Vec<Tallied>,
+    series: &'a mut Vec<SeriesCounts>,
     indexes: &'a mut BTreeMap<Labels, u32>,
     /// Set if a line produced an error, which requires running the full pipeline.
     failed: bool,
 }
 
-impl Classifier for ByVariables<'_> {
-    fn telling(&mut self, line: &str, varying: &[Varying]) -> Option<Vec<usize>> {
-        self.pipeline.telling(self.names, line, varying)
+impl LineClassifier for JsonVariableClassifier<'_> {
+    fn relevant_variables(&mut self, line: &str, varying: &[VariableSpan]) -> Option<Vec<usize>> {
+        self.pipeline.relevant_variables(self.names, line, varying)
     }
 
     fn class(&mut self, stream: u32, line: &str) -> Option<u32> {
         let labels = &self.streams[stream as usize].labels;
-        let processed = self.pipeline.run(&Record { timestamp: 0, line, labels, metadata: &[] })?;
+        let processed = self.pipeline.run(&PipelineInput { timestamp: 0, line, labels, metadata: &[] })?;
         match series_of(&processed.fields, self.grouping) {
             Ok(labels) => Some(index(self.series, self.indexes, labels, false)),
             Err(_) => {
@@ -446,18 +446,18 @@ impl Classifier for ByVariables<'_> {
 }
 
 /// Returns true if a metadata field with this name affects grouping.
-fn tells_apart(grouping: Option<&Grouping>, name: &str) -> bool {
+fn affects_grouping(grouping: Option<&Grouping>, name: &str) -> bool {
     match grouping {
         None | Some(Grouping::Without(_)) => true,
-        Some(Grouping::By(names)) => is_among(names, name),
+        Some(Grouping::By(names)) => matches_any_name(names, name),
     }
 }
 
 /// Returns the index of a series, creating the series if needed.
-fn index(series: &mut Vec<Tallied>, indexes: &mut BTreeMap<Labels, u32>, labels: Labels, bytes: bool) -> u32 {
+fn index(series: &mut Vec<SeriesCounts>, indexes: &mut BTreeMap<Labels, u32>, labels: Labels, bytes: bool) -> u32 {
     *indexes.entry(labels).or_insert_with_key(|labels| {
-        let tally = || Tally::Sparse(Vec::new());
-        series.push(Tallied { labels: labels.clone(), records: tally(), bytes: bytes.then(tally) });
+        let tally = || PointCounts::Sparse(Vec::new());
+        series.push(SeriesCounts { labels: labels.clone(), records: tally(), bytes: bytes.then(tally) });
         u32::try_from(series.len() - 1).expect("bounded by memory")
     })
 }

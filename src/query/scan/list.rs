@@ -7,12 +7,12 @@ use millpond_base::limits::QUERY_BYTES_MAX;
 use millpond_block::rows::Summary;
 
 use crate::error::QueryError;
-use crate::partial::{Found, Pairs, pairs};
-use crate::plan::{StreamsQuery, StreamsWant};
+use crate::partial::{PartialData, Pairs, pairs};
+use crate::plan::{StreamsQuery, StreamsResultKind};
 use crate::tenant_label::TENANT_LABEL;
 
-pub(super) struct Lister {
-    want: StreamsWant,
+pub(super) struct LabelLister {
+    want: StreamsResultKind,
     time: (i64, i64),
     tenant_label: bool,
     texts: BTreeSet<String>,
@@ -21,11 +21,11 @@ pub(super) struct Lister {
 }
 
 /// Returns true for internal labels of the form `__name__`, which are not listed. The tenant label is listed if the scan added it.
-pub(crate) fn is_hidden(name: &str, tenant_label: bool) -> bool {
+pub(crate) fn is_internal_label(name: &str, tenant_label: bool) -> bool {
     name.len() >= 4 && name.starts_with("__") && name.ends_with("__") && !(tenant_label && name == TENANT_LABEL)
 }
 
-impl Lister {
+impl LabelLister {
     pub(super) fn new(query: &StreamsQuery, tenant_label: bool) -> Self {
         let time = (query.start, query.end);
         Self { want: query.want.clone(), time, tenant_label, texts: BTreeSet::new(), series: BTreeSet::new(), bytes: 0 }
@@ -37,13 +37,13 @@ impl Lister {
 
     /// The time range includes both ends.
     pub(super) fn may_hold(&self, span: &Summary) -> bool {
-        span.meets(&(self.time.0..=self.time.1))
+        span.overlaps(&(self.time.0..=self.time.1))
     }
 
     pub(super) fn add(&mut self, labels: &Labels) -> Result<(), QueryError> {
-        let is_listed = |name: &str| !is_hidden(name, self.tenant_label);
+        let is_listed = |name: &str| !is_internal_label(name, self.tenant_label);
         match &self.want {
-            StreamsWant::Names => {
+            StreamsResultKind::Names => {
                 for (name, _) in labels.iter().filter(|(name, _)| is_listed(name)) {
                     if !self.texts.contains(name) {
                         self.bytes += name.len() + 64;
@@ -51,13 +51,13 @@ impl Lister {
                     }
                 }
             }
-            StreamsWant::Values(name) => {
+            StreamsResultKind::Values(name) => {
                 if let Some(value) = labels.get(name).filter(|value| is_listed(name) && !self.texts.contains(*value)) {
                     self.bytes += value.len() + 64;
                     self.texts.insert(value.to_owned());
                 }
             }
-            StreamsWant::Series => {
+            StreamsResultKind::Series => {
                 let mut set = pairs(labels);
                 set.retain(|(name, _)| is_listed(name));
                 let size: usize = set.iter().map(|(name, value)| name.len() + value.len() + 64).sum();
@@ -69,7 +69,7 @@ impl Lister {
         if self.bytes > QUERY_BYTES_MAX { Err(QueryError::Memory { max: QUERY_BYTES_MAX }) } else { Ok(()) }
     }
 
-    pub(super) fn finish(self) -> Found {
-        if self.want == StreamsWant::Series { Found::Series(self.series) } else { Found::Texts(self.texts) }
+    pub(super) fn finish(self) -> PartialData {
+        if self.want == StreamsResultKind::Series { PartialData::Series(self.series) } else { PartialData::Texts(self.texts) }
     }
 }

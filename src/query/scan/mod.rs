@@ -8,47 +8,47 @@
 
 mod chunk;
 mod count;
-mod keep;
+mod collect;
 mod list;
 mod sample;
 mod source;
-mod survey;
+mod overview_scan;
 #[cfg(test)]
 mod tests;
-mod wants;
+mod stream_filter;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-pub use count::{folded, grouped};
-pub(super) use list::is_hidden;
+pub use count::{merged_labels, group_labels};
+pub(super) use list::is_internal_label;
 
 use super::error::QueryError;
-use super::overview::detected::{FieldSet, FieldsQuery, FoundField, Parsers};
-use super::overview::{OverviewFound, OverviewWant};
-use super::partial::{Considered, Found, Made, Partial, Seen, Weighed};
-use super::pattern::StreamPattern;
+use super::overview::detected::{FieldSet, FieldsQuery, PartialField, DetectionParsers};
+use super::overview::{PartialOverview, OverviewOperation};
+use super::partial::{SkipCounts, PartialData, ShardReadInfo, PartialResult, ScanStats, PruningStats};
+use super::filters::StreamPattern;
 use super::pipeline::Pipeline;
-use super::plan::{Direction, LogQuery, OffsetQuery, ShardRequest, Want};
-use chunk::Chunk;
-use count::Counter;
-use keep::{Keeper, Key, Order, Wanted};
-use list::Lister;
+use super::plan::{Direction, LogQuery, OffsetQuery, ShardRequest, ShardOperation};
+use chunk::OpenChunk;
+use count::WindowCounter;
+use collect::{RecordCollector, SortKey, RecordOrder, CollectOptions};
+use list::LabelLister;
 use millpond_base::id::{Offset, ShardId};
 use millpond_base::label::Labels;
-use millpond_block::ids::Ids;
-use millpond_block::picked::Picked;
+use millpond_block::ids::IdMinimizers;
+use millpond_block::selection::RowSelection;
 use millpond_block::rows::Summary;
 use millpond_shard::HeadView;
 use millpond_storage::segment::Segment;
-use sample::Sampler;
-use source::{InSegment, Source};
-use survey::Surveyor;
-use wants::Wants;
+use sample::SampleAggregator;
+use source::{SegmentBlockRef, ChunkSource};
+use overview_scan::OverviewScanner;
+use stream_filter::StreamFilter;
 
 /// A point-in-time snapshot of a shard.
 #[derive(Clone, Debug)]
-pub struct View {
+pub struct ShardView {
     pub shard: ShardId,
     /// The first retained offset. Earlier records are ignored.
     pub first: Offset,
@@ -61,63 +61,63 @@ pub struct View {
 }
 
 /// A batch or block that may contain matching records.
-struct Waiting {
+struct PendingChunk {
     span: Summary,
     /// The earliest position that any of its records can have in the requested order.
-    first: Key,
-    source: Source,
+    first: SortKey,
+    source: ChunkSource,
 }
 
-enum Work {
-    Keep(Keeper),
-    Count(Counter),
-    Fold(Sampler),
-    List(Lister),
-    Survey(Surveyor),
+enum ScanOperator {
+    Collect(RecordCollector),
+    Count(WindowCounter),
+    Aggregate(SampleAggregator),
+    List(LabelLister),
+    Overview(OverviewScanner),
     /// Collects sample records for field detection.
-    Sample(Keeper, FieldSet),
+    DetectFields(RecordCollector, FieldSet),
 }
 
 /// The execution state of one request on one shard.
 pub struct Scan {
     shard: ShardId,
     end: Offset,
-    wants: Wants,
-    work: Work,
+    stream_filter: StreamFilter,
+    operator: ScanOperator,
     /// The ids that every matching line must contain.
-    ids: Ids,
-    chunks: VecDeque<Waiting>,
+    ids: IdMinimizers,
+    chunks: VecDeque<PendingChunk>,
     /// The chunk in which the scan paused, and its unprocessed rows.
-    begun: Option<(Waiting, Picked)>,
-    seen: Seen,
-    weighed: Weighed,
+    paused: Option<(PendingChunk, RowSelection)>,
+    stats: ScanStats,
+    pruning: PruningStats,
 }
 
 /// The reason for skipping a batch or block, in the order in which the checks run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Skip {
+enum SkipReason {
     Range,
     Streams,
     Hidden,
 }
 
-impl Considered {
-    fn count(&mut self, skip: Option<Skip>) {
+impl SkipCounts {
+    fn count(&mut self, skip: Option<SkipReason>) {
         self.all += 1;
         match skip {
             None => {}
-            Some(Skip::Range) => self.out_of_range += 1,
-            Some(Skip::Streams) => self.of_other_streams += 1,
-            Some(Skip::Hidden) => self.hidden += 1,
+            Some(SkipReason::Range) => self.out_of_range += 1,
+            Some(SkipReason::Streams) => self.of_other_streams += 1,
+            Some(SkipReason::Hidden) => self.hidden += 1,
         }
     }
 }
 
 /// The caller's decision before each record that runs through the pipeline. One step may process many slow records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pace {
+pub enum ScanControl {
     /// Process the record.
-    GoOn,
+    Continue,
     /// End the step, and resume at this record in the next one. Resuming reads the block again, so avoid pausing too often.
     Pause,
     /// Cancel the scan.
@@ -125,39 +125,39 @@ pub enum Pace {
 }
 
 /// The callback that decides whether the scan continues.
-pub type Paced<'a> = &'a dyn Fn() -> Pace;
+pub type ScanControlFn<'a> = &'a dyn Fn() -> ScanControl;
 
 /// A callback that returns true if the scan was cancelled.
-type Stopped<'a> = &'a dyn Fn() -> bool;
+type IsCancelledFn<'a> = &'a dyn Fn() -> bool;
 
 /// The result of one step on a chunk.
-struct Taken {
+struct ChunkProgress {
     /// The number of records that matched the time range and stream selector.
-    seen: u64,
+    matched: u64,
     /// The rows that the pipeline has not processed yet.
-    left: Picked,
+    remaining: RowSelection,
 }
 
-impl Work {
+impl ScanOperator {
     /// Processes a chunk.
-    fn read(&mut self, chunk: &Chunk<'_>, pace: Paced<'_>) -> Result<Taken, QueryError> {
-        let whole = |seen| Taken { seen, left: Picked::default() };
+    fn read(&mut self, chunk: &OpenChunk<'_>, control: ScanControlFn<'_>) -> Result<ChunkProgress, QueryError> {
+        let whole = |matched| ChunkProgress { matched, remaining: RowSelection::default() };
         match self {
             Self::List(_) => Ok(whole(0)),
-            Self::Count(counter) => counter.read(chunk, pace),
-            Self::Fold(sampler) => sampler.read(chunk, pace),
-            Self::Survey(surveyor) => surveyor.read(chunk, &|| pace() == Pace::Stop).map(whole),
-            Self::Keep(keeper) | Self::Sample(keeper, _) => keeper.read(chunk, pace),
+            Self::Count(counter) => counter.read(chunk, control),
+            Self::Aggregate(sampler) => sampler.read(chunk, control),
+            Self::Overview(scanner) => scanner.read(chunk, &|| control() == ScanControl::Stop).map(whole),
+            Self::Collect(collector) | Self::DetectFields(collector, _) => collector.read(chunk, control),
         }
     }
 
     /// Resumes a paused chunk. Returns the rows that are still unprocessed.
-    fn go_on(&mut self, chunk: &Chunk<'_>, left: Picked, pace: Paced<'_>) -> Result<Picked, QueryError> {
+    fn resume(&mut self, chunk: &OpenChunk<'_>, left: RowSelection, control: ScanControlFn<'_>) -> Result<RowSelection, QueryError> {
         match self {
-            Self::List(_) | Self::Survey(_) => Ok(Picked::default()),
-            Self::Count(counter) => counter.work(chunk, left, pace),
-            Self::Fold(sampler) => sampler.work(chunk, left, pace),
-            Self::Keep(keeper) | Self::Sample(keeper, _) => keeper.work(chunk, left, pace),
+            Self::List(_) | Self::Overview(_) => Ok(RowSelection::default()),
+            Self::Count(counter) => counter.process_rows(chunk, left, control),
+            Self::Aggregate(sampler) => sampler.process_rows(chunk, left, control),
+            Self::Collect(collector) | Self::DetectFields(collector, _) => collector.process_rows(chunk, left, control),
         }
     }
 
@@ -166,85 +166,85 @@ impl Work {
         match self {
             Self::List(lister) => lister.bytes(),
             Self::Count(counter) => counter.bytes(),
-            Self::Fold(sampler) => sampler.bytes(),
-            Self::Survey(Surveyor::Measure { volume, .. }) => volume.bytes(),
-            Self::Survey(Surveyor::Mine(_, miner)) => miner.bytes(),
-            Self::Keep(keeper) | Self::Sample(keeper, _) => keeper.bytes(),
+            Self::Aggregate(sampler) => sampler.bytes(),
+            Self::Overview(OverviewScanner::Volume { volume, .. }) => volume.bytes(),
+            Self::Overview(OverviewScanner::Patterns(_, miner)) => miner.bytes(),
+            Self::Collect(collector) | Self::DetectFields(collector, _) => collector.bytes(),
         }
     }
 
     /// Returns the ids that every matching line must contain.
-    fn ids(&self) -> Ids {
+    fn ids(&self) -> IdMinimizers {
         match self {
-            Self::Keep(keeper) | Self::Sample(keeper, _) => keeper.pipeline().leading().ids(),
-            Self::Count(counter) => counter.pipeline().leading().ids(),
-            Self::Fold(sampler) => sampler.pipeline().leading().ids(),
-            Self::List(_) | Self::Survey(_) => Ids::default(),
+            Self::Collect(collector) | Self::DetectFields(collector, _) => collector.pipeline().leading_line_filters().ids(),
+            Self::Count(counter) => counter.pipeline().leading_line_filters().ids(),
+            Self::Aggregate(sampler) => sampler.pipeline().leading_line_filters().ids(),
+            Self::List(_) | Self::Overview(_) => IdMinimizers::default(),
         }
     }
 
     fn may_hold(&self, span: &Summary) -> bool {
         match self {
-            Self::Keep(keeper) | Self::Sample(keeper, _) => keeper.may_hold(span),
+            Self::Collect(collector) | Self::DetectFields(collector, _) => collector.may_hold(span),
             Self::Count(counter) => counter.may_hold(span),
-            Self::Fold(sampler) => sampler.may_hold(span),
+            Self::Aggregate(sampler) => sampler.may_hold(span),
             Self::List(lister) => lister.may_hold(span),
-            Self::Survey(surveyor) => surveyor.may_hold(span),
+            Self::Overview(scanner) => scanner.may_hold(span),
         }
     }
 
-    fn first(&self, span: &Summary) -> Key {
+    fn first(&self, span: &Summary) -> SortKey {
         match self {
-            Self::Keep(keeper) | Self::Sample(keeper, _) => keeper.order().first(span),
-            Self::Count(_) | Self::Fold(_) | Self::List(_) | Self::Survey(_) => Order::Offset.first(span),
+            Self::Collect(collector) | Self::DetectFields(collector, _) => collector.order().first(span),
+            Self::Count(_) | Self::Aggregate(_) | Self::List(_) | Self::Overview(_) => RecordOrder::Offset.first(span),
         }
     }
 }
 
-fn keep_records(query: &LogQuery) -> Result<Keeper, QueryError> {
+fn record_collector(query: &LogQuery) -> Result<RecordCollector, QueryError> {
     let order = match query.direction {
-        Direction::Forward => Order::Oldest,
-        Direction::Backward => Order::Newest,
+        Direction::Forward => RecordOrder::Oldest,
+        Direction::Backward => RecordOrder::Newest,
     };
-    let wanted = Wanted {
+    let wanted = CollectOptions {
         order,
         time: (query.start, Some(query.end)),
         from: 0,
         after: query.after.map(|(timestamp, offset)| order.key(timestamp, offset)),
         limit: query.limit as usize,
     };
-    Ok(Keeper::new(wanted, Pipeline::new(&query.logs.stages)?))
+    Ok(RecordCollector::new(wanted, Pipeline::new(&query.logs.stages)?))
 }
 
-fn keep_offsets(query: &OffsetQuery) -> Result<Keeper, QueryError> {
-    let wanted = Wanted {
-        order: Order::Offset,
+fn offset_collector(query: &OffsetQuery) -> Result<RecordCollector, QueryError> {
+    let wanted = CollectOptions {
+        order: RecordOrder::Offset,
         time: (i64::MIN, None),
         from: query.from.unwrap_or(0),
         after: None,
         limit: query.limit as usize,
     };
-    Ok(Keeper::new(wanted, Pipeline::new(query.logs.as_ref().map_or(&[], |logs| &logs.stages))?))
+    Ok(RecordCollector::new(wanted, Pipeline::new(query.logs.as_ref().map_or(&[], |logs| &logs.stages))?))
 }
 
 /// Returns the operator and stream selectors for an overview request.
-fn overview_operator(want: &OverviewWant, tenant_label: bool) -> Result<(Work, Vec<StreamPattern>), QueryError> {
+fn overview_operator(want: &OverviewOperation, tenant_label: bool) -> Result<(ScanOperator, Vec<StreamPattern>), QueryError> {
     let (work, matchers) = match want {
-        OverviewWant::Volume(query) => (Work::Survey(Surveyor::measure(query, tenant_label)), &query.matchers),
-        OverviewWant::Patterns(query) => (Work::Survey(Surveyor::mine(query)), &query.matchers),
-        OverviewWant::Fields(query) => {
+        OverviewOperation::Volume(query) => (ScanOperator::Overview(OverviewScanner::for_volume(query, tenant_label)), &query.matchers),
+        OverviewOperation::Patterns(query) => (ScanOperator::Overview(OverviewScanner::for_patterns(query)), &query.matchers),
+        OverviewOperation::Fields(query) => {
             let FieldsQuery { logs, start, end, line_limit: limit, .. } = query;
             let (logs, direction) = (logs.clone(), Direction::Backward);
             let newest = LogQuery { logs, start: *start, end: *end, limit: *limit, direction, after: None };
-            (Work::Sample(keep_records(&newest)?, FieldSet::new(query)), &query.logs.matchers)
+            (ScanOperator::DetectFields(record_collector(&newest)?, FieldSet::new(query)), &query.logs.matchers)
         }
     };
     Ok((work, vec![StreamPattern::new(matchers)?]))
 }
 
 /// Detects the fields of the collected records. A truncated set of records is still a sufficient sample.
-fn looked(keeper: Keeper, mut fields: FieldSet) -> Vec<FoundField> {
-    let (found, parsers) = (keeper.finish(0), Parsers::new());
+fn detect_fields(collector: RecordCollector, mut fields: FieldSet) -> Vec<PartialField> {
+    let (found, parsers) = (collector.finish(0), DetectionParsers::new());
     let streams: Vec<Labels> = found.streams.into_iter().map(|stream| Labels::new(stream.labels)).collect();
     for record in &found.records {
         let metadata: Vec<_> = record.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
@@ -252,7 +252,7 @@ fn looked(keeper: Keeper, mut fields: FieldSet) -> Vec<FoundField> {
         // Include the labels extracted by the query's own pipeline.
         fields.read_parsed(&record.parsed, &record.line);
     }
-    fields.found()
+    fields.into_partial()
 }
 
 impl Scan {
@@ -261,56 +261,56 @@ impl Scan {
     /// # Errors
     /// `QueryError::Parse` if a matcher or filter does not compile. `QueryError::Removed` if retention has removed the requested start
     /// offset.
-    pub fn new(request: &ShardRequest, view: &View) -> Result<Self, QueryError> {
-        if let Want::Offsets(OffsetQuery { from: Some(offset), .. }) = request.want
+    pub fn new(request: &ShardRequest, view: &ShardView) -> Result<Self, QueryError> {
+        if let ShardOperation::Offsets(OffsetQuery { from: Some(offset), .. }) = request.want
             && offset < view.first.0
         {
             return Err(QueryError::Removed { shard: view.shard, offset, first: view.first.0 });
         }
         let one = |logs: &super::ast::LogExpr| Ok(vec![StreamPattern::new(&logs.matchers)?]);
-        let (work, selectors) = match &request.want {
-            Want::Records(query) => (Work::Keep(keep_records(query)?), one(&query.logs)?),
-            Want::Counts(query) => (Work::Count(Counter::new(query)?), one(&query.logs)?),
-            Want::Numbers(query) => (Work::Fold(Sampler::new(query, view.shard)?), one(&query.logs)?),
-            Want::Offsets(query) => (Work::Keep(keep_offsets(query)?), query.logs.as_ref().map_or(Ok(vec![]), one)?),
-            Want::Overview(want) => overview_operator(want, request.tenant_label)?,
-            Want::Streams(query) => {
+        let (operator, selectors) = match &request.want {
+            ShardOperation::Records(query) => (ScanOperator::Collect(record_collector(query)?), one(&query.logs)?),
+            ShardOperation::Counts(query) => (ScanOperator::Count(WindowCounter::new(query)?), one(&query.logs)?),
+            ShardOperation::Numbers(query) => (ScanOperator::Aggregate(SampleAggregator::new(query, view.shard)?), one(&query.logs)?),
+            ShardOperation::Offsets(query) => (ScanOperator::Collect(offset_collector(query)?), query.logs.as_ref().map_or(Ok(vec![]), one)?),
+            ShardOperation::Overview(want) => overview_operator(want, request.tenant_label)?,
+            ShardOperation::Streams(query) => {
                 let selectors = query.selectors.iter().map(|matchers| StreamPattern::new(matchers));
-                (Work::List(Lister::new(query, request.tenant_label)), selectors.collect::<Result<_, _>>()?)
+                (ScanOperator::List(LabelLister::new(query, request.tenant_label)), selectors.collect::<Result<_, _>>()?)
             }
         };
         let (shard, end, chunks) = (view.shard, view.end, VecDeque::new());
-        let (seen, weighed, ids) = (Seen::default(), Weighed::default(), work.ids());
-        let wants = Wants::new(request, selectors)?;
-        let mut scan = Self { shard, end, wants, work, ids, chunks, begun: None, seen, weighed };
+        let (stats, pruning, ids) = (ScanStats::default(), PruningStats::default(), operator.ids());
+        let stream_filter = StreamFilter::new(request, selectors)?;
+        let mut scan = Self { shard, end, stream_filter, operator, ids, chunks, paused: None, stats, pruning };
         scan.find_chunks(view);
         Ok(scan)
     }
 
-    fn find_chunks(&mut self, view: &View) {
-        let mut chunks: Vec<Waiting> = Vec::new();
+    fn find_chunks(&mut self, view: &ShardView) {
+        let mut chunks: Vec<PendingChunk> = Vec::new();
         for segment in view.segments.iter().filter(|segment| segment.meta().to >= view.first) {
-            let mut nearest = Some(Skip::Range);
+            let mut nearest = Some(SkipReason::Range);
             for at in 0..segment.blocks().len() {
-                let source = Source::Sealed(InSegment { segment: segment.clone(), block: at });
+                let source = ChunkSource::Sealed(SegmentBlockRef { segment: segment.clone(), block: at });
                 let skip = self.skip(&source);
-                self.weighed.blocks.count(skip);
+                self.pruning.blocks.count(skip);
                 nearest = nearest.zip(skip).map(|(nearest, skip)| nearest.max(skip));
                 if skip.is_none() {
-                    self.seen.blocks_matched += 1;
+                    self.stats.blocks_matched += 1;
                     chunks.push(self.chunk(source));
                 }
             }
-            self.weighed.segments.count(nearest);
+            self.pruning.segments.count(nearest);
         }
         // A batch leaves the head only after its segment is in the view, so skip batches that are in both.
         let unsealed = view.segments.last().map_or(0, |last| last.meta().to.0 + 1).max(view.first.0);
         for batch in view.head.iter().filter(|batch| batch.base().0 >= unsealed) {
-            let source = Source::Head(batch.clone());
+            let source = ChunkSource::Head(batch.clone());
             let skip = self.skip(&source);
-            self.weighed.batches.count(skip);
+            self.pruning.batches.count(skip);
             if skip.is_none() {
-                self.seen.batches_matched += 1;
+                self.stats.batches_matched += 1;
                 chunks.push(self.chunk(source));
             }
         }
@@ -318,27 +318,27 @@ impl Scan {
         self.chunks = chunks.into();
     }
 
-    fn chunk(&self, source: Source) -> Waiting {
-        let span = source.span();
-        Waiting { first: self.work.first(&span), span, source }
+    fn chunk(&self, source: ChunkSource) -> PendingChunk {
+        let span = source.summary();
+        PendingChunk { first: self.operator.first(&span), span, source }
     }
 
     /// Returns the reason to skip a chunk, or `None` if it must be read. A lost block cannot be skipped by stream, because its streams are
     /// unknown.
-    fn skip(&mut self, source: &Source) -> Option<Skip> {
-        let span = source.span();
-        if !self.work.may_hold(&span) {
-            return Some(Skip::Range);
+    fn skip(&mut self, source: &ChunkSource) -> Option<SkipReason> {
+        let span = source.summary();
+        if !self.operator.may_hold(&span) {
+            return Some(SkipReason::Range);
         }
         if source.is_lost() {
             return None;
         }
-        let mut skip = Skip::Streams;
-        for from in source.streams().filter_map(|stream| self.wants.shown_from(stream)) {
+        let mut skip = SkipReason::Streams;
+        for from in source.streams().filter_map(|stream| self.stream_filter.visible_from(stream)) {
             if span.max_timestamp >= from {
                 return None;
             }
-            skip = Skip::Hidden;
+            skip = SkipReason::Hidden;
         }
         Some(skip)
     }
@@ -349,101 +349,101 @@ impl Scan {
     /// `QueryError::Damaged` for corrupt data, `QueryError::Storage` for a failed read, and `QueryError::Memory` if the per-query memory
     /// limit is exceeded. The scan must not be used after an error.
     pub fn step(&mut self) -> Result<bool, QueryError> {
-        self.step_at(&|| Pace::GoOn)
+        self.step_with(&|| ScanControl::Continue)
     }
 
     /// Returns the memory used by the results so far, in bytes.
     pub fn bytes(&self) -> usize {
-        self.work.bytes()
+        self.operator.bytes()
     }
 
-    /// Like [`Scan::step`], but lets `pace` pause or cancel the step.
+    /// Like [`Scan::step`], but lets `control` pause or cancel the step.
     ///
     /// # Errors
-    /// Same as [`Scan::step`], or `QueryError::Cancelled` if `pace` stops the scan.
-    pub fn step_at(&mut self, pace: Paced<'_>) -> Result<bool, QueryError> {
-        if let Some((chunk, left)) = self.begun.take() {
-            let left = self.work.go_on(&Self::open(self.shard, &mut self.wants, &chunk)?, left, pace)?;
-            return Ok(self.is_left(chunk, left));
+    /// Same as [`Scan::step`], or `QueryError::Cancelled` if `control` stops the scan.
+    pub fn step_with(&mut self, control: ScanControlFn<'_>) -> Result<bool, QueryError> {
+        if let Some((chunk, left)) = self.paused.take() {
+            let left = self.operator.resume(&Self::open(self.shard, &mut self.stream_filter, &chunk)?, left, control)?;
+            return Ok(self.finish_step(chunk, left));
         }
         let Some(chunk) = self.chunks.pop_front() else { return Ok(false) };
-        if let Work::List(lister) = &mut self.work {
+        if let ScanOperator::List(lister) = &mut self.operator {
             if chunk.source.is_lost() {
                 // The streams of a lost block are unknown. Opening it reports the data loss.
                 chunk.source.open(self.shard)?;
             }
             for stream in chunk.source.streams() {
-                if self.wants.holds(stream, &chunk.span) {
-                    lister.add(&self.wants.as_queried(stream).labels)?;
+                if self.stream_filter.may_be_visible(stream, &chunk.span) {
+                    lister.add(&self.stream_filter.as_queried(stream).labels)?;
                 }
             }
             return Ok(!self.chunks.is_empty());
         }
-        if let Work::Survey(surveyor) = &mut self.work
+        if let ScanOperator::Overview(scanner) = &mut self.operator
             && !chunk.source.is_lost()
         {
             let streams =
-                chunk.source.streams().map(|stream| (self.wants.as_queried(stream), self.wants.shown_from(stream)));
-            if surveyor.take_unread(&chunk.span, streams) {
+                chunk.source.streams().map(|stream| (self.stream_filter.as_queried(stream), self.stream_filter.visible_from(stream)));
+            if scanner.add_from_summary(&chunk.span, streams) {
                 return Ok(!self.chunks.is_empty());
             }
         }
-        if let Work::Keep(keeper) | Work::Sample(keeper, _) = &self.work
-            && keeper.is_beyond(chunk.first)
+        if let ScanOperator::Collect(collector) | ScanOperator::DetectFields(collector, _) = &self.operator
+            && collector.is_past_cutoff(chunk.first)
         {
             // Chunks are sorted, so no remaining chunk can have a record within the limit.
             for beyond in std::iter::once(chunk).chain(self.chunks.drain(..)) {
                 match beyond.source {
-                    Source::Head(_) => self.weighed.batches.beyond_limit += 1,
-                    Source::Sealed(..) => self.weighed.blocks.beyond_limit += 1,
+                    ChunkSource::Head(_) => self.pruning.batches.beyond_limit += 1,
+                    ChunkSource::Sealed(..) => self.pruning.blocks.beyond_limit += 1,
                 }
             }
             return Ok(false);
         }
         if !self.ids.is_empty() && !chunk.source.is_lost() && !chunk.source.may_hold(&self.ids) {
             match chunk.source {
-                Source::Head(_) => self.weighed.batches.without_ids += 1,
-                Source::Sealed(_) => self.weighed.blocks.without_ids += 1,
+                ChunkSource::Head(_) => self.pruning.batches.without_ids += 1,
+                ChunkSource::Sealed(_) => self.pruning.blocks.without_ids += 1,
             }
             return Ok(!self.chunks.is_empty());
         }
-        let taken = self.work.read(&Self::open(self.shard, &mut self.wants, &chunk)?, pace)?;
-        self.saw(&chunk, taken.seen);
-        Ok(self.is_left(chunk, taken.left))
+        let taken = self.operator.read(&Self::open(self.shard, &mut self.stream_filter, &chunk)?, control)?;
+        self.record_stats(&chunk, taken.matched);
+        Ok(self.finish_step(chunk, taken.remaining))
     }
 
-    fn open<'a>(shard: ShardId, wants: &mut Wants, chunk: &'a Waiting) -> Result<Chunk<'a>, QueryError> {
+    fn open<'a>(shard: ShardId, wants: &mut StreamFilter, chunk: &'a PendingChunk) -> Result<OpenChunk<'a>, QueryError> {
         let (source, records) = (&chunk.source, chunk.source.open(shard)?);
-        let shown = records.streams().iter().map(|stream| wants.shown_from(stream)).collect();
-        Ok(Chunk { shard, source, span: chunk.span, records: wants.records_as_queried(records), shown })
+        let visible_from = records.streams().iter().map(|stream| wants.visible_from(stream)).collect();
+        Ok(OpenChunk { shard, source, span: chunk.span, records: wants.records_as_queried(records), visible_from })
     }
 
     /// Saves the chunk's unprocessed rows, if any. Returns true if there is more to do.
-    fn is_left(&mut self, chunk: Waiting, left: Picked) -> bool {
-        self.begun = (!left.is_empty()).then_some((chunk, left));
-        self.begun.is_some() || !self.chunks.is_empty()
+    fn finish_step(&mut self, chunk: PendingChunk, left: RowSelection) -> bool {
+        self.paused = (!left.is_empty()).then_some((chunk, left));
+        self.paused.is_some() || !self.chunks.is_empty()
     }
 
-    fn saw(&mut self, chunk: &Waiting, records: u64) {
+    fn record_stats(&mut self, chunk: &PendingChunk, records: u64) {
         let bytes = chunk.span.raw_bytes;
         let chunks = match &chunk.source {
-            Source::Head(_) => Seen { head_records: records, head_bytes: bytes, head_chunks: 1, ..Seen::default() },
-            Source::Sealed(place) => Seen { compressed: place.len() as u64, ..Seen::default() },
+            ChunkSource::Head(_) => ScanStats { head_records: records, head_bytes: bytes, head_chunks: 1, ..ScanStats::default() },
+            ChunkSource::Sealed(position) => ScanStats { compressed: position.len() as u64, ..ScanStats::default() },
         };
-        self.seen.add(&Seen { records, bytes, chunks: 1, ..chunks });
+        self.stats.add(&ScanStats { records, bytes, chunks: 1, ..chunks });
     }
 
     /// Returns the results so far. They are complete once [`Scan::step`] has returned false.
-    pub fn finish(self) -> Partial {
-        let found = match self.work {
-            Work::Keep(keeper) => Found::Records(keeper.finish(self.end.0)),
-            Work::Count(counter) => Found::Counts(counter.finish()),
-            Work::Fold(sampler) => Found::Folds(sampler.finish()),
-            Work::List(lister) => lister.finish(),
-            Work::Survey(surveyor) => Found::Overview(surveyor.finish()),
-            Work::Sample(keeper, fields) => Found::Overview(OverviewFound::Fields(looked(keeper, fields))),
+    pub fn finish(self) -> PartialResult {
+        let found = match self.operator {
+            ScanOperator::Collect(collector) => PartialData::Records(collector.finish(self.end.0)),
+            ScanOperator::Count(counter) => PartialData::Counts(counter.finish()),
+            ScanOperator::Aggregate(sampler) => PartialData::Folds(sampler.finish()),
+            ScanOperator::List(lister) => lister.finish(),
+            ScanOperator::Overview(scanner) => PartialData::Overview(scanner.finish()),
+            ScanOperator::DetectFields(collector, fields) => PartialData::Overview(PartialOverview::Fields(detect_fields(collector, fields))),
         };
-        let Self { shard, seen, weighed, .. } = self;
-        Partial { shard, end: self.end.0, seen, weighed, made: Made::default(), found }
+        let Self { shard, stats, pruning, .. } = self;
+        PartialResult { shard, end: self.end.0, seen: stats, weighed: pruning, made: ShardReadInfo::default(), found }
     }
 }

@@ -6,21 +6,21 @@ use std::collections::btree_map::Entry;
 use millpond_base::id::ShardId;
 use millpond_base::label::Labels;
 use millpond_base::limits::{QUERY_BYTES_MAX, QUERY_NUMBERS_MAX};
-use millpond_block::picked::Picked;
+use millpond_block::selection::RowSelection;
 use millpond_block::rows::{Projection, Rows, Summary};
 
-use super::chunk::Chunk;
+use super::chunk::OpenChunk;
 use super::count::{keeps, labels_bytes};
-use super::{Pace, Paced, Taken};
+use super::{ScanControl, ScanControlFn, ChunkProgress};
 use crate::ast::{Grouping, LabelSource, Stage};
 use crate::error::QueryError;
 use crate::partial::{FoldSeries, pairs};
-use crate::pipeline::{Failure, Fields, Pipeline, Processed, Record, Unwrapped};
-use crate::plan::{NumberQuery, Points};
-use crate::range::{Fold, Folds, Keep, Run, Sample, run};
+use crate::pipeline::{PipelineErrorKind, RecordLabels, Pipeline, ProcessedRecord, PipelineInput, CompiledUnwrap};
+use crate::plan::{UnwrapQuery, EvalPoints};
+use crate::range::{Fold, Folds, FoldKind, PointRange, Sample, run};
 
 /// Returns true if any stage needs the line.
-pub(super) fn read_lines(stages: &[Stage]) -> bool {
+pub(super) fn needs_lines(stages: &[Stage]) -> bool {
     stages.iter().any(|stage| match stage {
         Stage::Filter(_)
         | Stage::Json(_)
@@ -41,22 +41,22 @@ pub(super) fn process(
     pipeline: &Pipeline,
     rows: &Rows,
     lines: bool,
-    run: impl Fn(i64) -> Option<Run>,
-    pace: Paced<'_>,
-    mut each: impl FnMut(usize, Run, Processed<'_>) -> Result<(), QueryError>,
+    run: impl Fn(i64) -> Option<PointRange>,
+    control: ScanControlFn<'_>,
+    mut each: impl FnMut(usize, PointRange, ProcessedRecord<'_>) -> Result<(), QueryError>,
 ) -> Result<usize, QueryError> {
     let mut metadata: Vec<(&str, &str)> = Vec::new();
     for row in 0..rows.len() {
         let Some(run) = run(rows.timestamp(row)) else { continue };
-        match pace() {
-            Pace::GoOn => {}
-            Pace::Pause => return Ok(row),
-            Pace::Stop => return Err(QueryError::Cancelled),
+        match control() {
+            ScanControl::Continue => {}
+            ScanControl::Pause => return Ok(row),
+            ScanControl::Stop => return Err(QueryError::Cancelled),
         }
         metadata.clear();
         metadata.extend(rows.metadata(row));
         let line = if lines { rows.line(row) } else { "" };
-        let record = Record { timestamp: rows.timestamp(row), line, labels: rows.stream(row), metadata: &metadata };
+        let record = PipelineInput { timestamp: rows.timestamp(row), line, labels: rows.stream(row), metadata: &metadata };
         if let Some(processed) = pipeline.run(&record) {
             each(row, run, processed)?;
         }
@@ -65,7 +65,7 @@ pub(super) fn process(
 }
 
 /// Removes the first `done` rows.
-pub(super) fn behind(mut rows: Picked, done: usize) -> Picked {
+pub(super) fn skip_rows(mut rows: RowSelection, done: usize) -> RowSelection {
     let mut at = 0;
     rows.retain(|_| {
         at += 1;
@@ -79,39 +79,39 @@ pub(super) fn behind(mut rows: Picked, done: usize) -> Picked {
 /// # Errors
 /// `QueryError::Pipeline` if the record has a pipeline error. It is tolerated only if it is not an unwrap error and all `by` labels are
 /// present, since a failed stage might have extracted a missing label.
-pub(super) fn series_of(fields: &Fields<'_>, grouping: Option<&Grouping>) -> Result<Labels, QueryError> {
+pub(super) fn series_of(fields: &RecordLabels<'_>, grouping: Option<&Grouping>) -> Result<Labels, QueryError> {
     let has_all = |names: &[String]| names.iter().all(|name| fields.get(name).is_some());
-    let is_told = matches!(grouping, Some(Grouping::By(names)) if has_all(names));
-    if let Some(error) = fields.error().filter(|error| !is_told || *error == Failure::Sample.as_str()) {
-        return Err(QueryError::Pipeline { error: error.to_owned(), series: fields.folded().to_string() });
+    let has_group_labels = matches!(grouping, Some(Grouping::By(names)) if has_all(names));
+    if let Some(error) = fields.error().filter(|error| !has_group_labels || *error == PipelineErrorKind::Sample.as_str()) {
+        return Err(QueryError::Pipeline { error: error.to_owned(), series: fields.to_labels().to_string() });
     }
     let kept = fields.iter().filter(|(name, ..)| grouping.is_none_or(|grouping| keeps(grouping, name)));
     Ok(Labels::new(kept.map(|(name, value, _)| (name, value))))
 }
 
 /// Aggregates unwrapped values.
-pub(super) struct Sampler {
+pub(super) struct SampleAggregator {
     shard: ShardId,
     pipeline: Pipeline,
-    unwrapped: Unwrapped,
+    unwrap: CompiledUnwrap,
     lines: bool,
-    keep: Keep,
+    fold_kind: FoldKind,
     window: i64,
-    points: Points,
+    points: EvalPoints,
     grouping: Option<Grouping>,
     series: BTreeMap<Labels, Folds>,
     bytes: usize,
     numbers: usize,
 }
 
-impl Sampler {
-    pub(super) fn new(query: &NumberQuery, shard: ShardId) -> Result<Self, QueryError> {
+impl SampleAggregator {
+    pub(super) fn new(query: &UnwrapQuery, shard: ShardId) -> Result<Self, QueryError> {
         Ok(Self {
             shard,
             pipeline: Pipeline::new(&query.logs.stages)?,
-            unwrapped: Unwrapped::new(&query.unwrap)?,
-            lines: read_lines(&query.logs.stages),
-            keep: query.keep,
+            unwrap: CompiledUnwrap::new(&query.unwrap)?,
+            lines: needs_lines(&query.logs.stages),
+            fold_kind: query.keep,
             window: query.window,
             points: query.points,
             grouping: query.grouping.clone(),
@@ -122,7 +122,7 @@ impl Sampler {
     }
 
     pub(super) fn may_hold(&self, chunk: &Summary) -> bool {
-        chunk.meets(&self.points.reach(self.window))
+        chunk.overlaps(&self.points.covered_range(self.window))
     }
 
     pub(super) fn pipeline(&self) -> &Pipeline {
@@ -134,29 +134,29 @@ impl Sampler {
     }
 
     /// Aggregates the matching records of a chunk.
-    pub(super) fn read(&mut self, chunk: &Chunk<'_>, pace: Paced<'_>) -> Result<Taken, QueryError> {
-        let mut rows = chunk.pick(&self.points.reach(self.window))?;
-        let seen = rows.len() as u64;
-        chunk.narrow(&self.pipeline, &mut rows)?;
-        chunk.judge(&self.pipeline, &mut rows)?;
-        Ok(Taken { seen, left: self.work(chunk, rows, pace)? })
+    pub(super) fn read(&mut self, chunk: &OpenChunk<'_>, control: ScanControlFn<'_>) -> Result<ChunkProgress, QueryError> {
+        let mut rows = chunk.select_rows(&self.points.covered_range(self.window))?;
+        let matched = rows.len() as u64;
+        chunk.apply_line_filters(&self.pipeline, &mut rows)?;
+        chunk.apply_stored_filters(&self.pipeline, &mut rows)?;
+        Ok(ChunkProgress { matched, remaining: self.process_rows(chunk, rows, control)? })
     }
 
     /// Aggregates rows that passed the leading filters. Returns the rows that are still unprocessed.
-    pub(super) fn work(&mut self, chunk: &Chunk<'_>, rows: Picked, pace: Paced<'_>) -> Result<Picked, QueryError> {
+    pub(super) fn process_rows(&mut self, chunk: &OpenChunk<'_>, rows: RowSelection, control: ScanControlFn<'_>) -> Result<RowSelection, QueryError> {
         if rows.is_empty() {
             return Ok(rows);
         }
-        let done = self.fold(&chunk.rows(&rows, Projection { lines: self.lines, metadata: true })?, pace)?;
-        Ok(behind(rows, done))
+        let done = self.fold(&chunk.decode_rows(&rows, Projection { lines: self.lines, metadata: true })?, control)?;
+        Ok(skip_rows(rows, done))
     }
 
     /// Runs the remaining stages and aggregates the rows that pass. Returns the number of rows handled. `rows` must include all metadata.
-    fn fold(&mut self, rows: &Rows, pace: Paced<'_>) -> Result<usize, QueryError> {
-        let Self { pipeline, unwrapped, series, bytes, numbers, .. } = self;
+    fn fold(&mut self, rows: &Rows, control: ScanControlFn<'_>) -> Result<usize, QueryError> {
+        let Self { pipeline, unwrap, series, bytes, numbers, .. } = self;
         let run = |timestamp| run(self.points, self.window, timestamp);
-        let done = process(pipeline, rows, self.lines, run, pace, |row, run, Processed { mut fields, .. }| {
-            let Some(value) = unwrapped.read(&mut fields, self.grouping.as_ref()) else { return Ok(()) };
+        let done = process(pipeline, rows, self.lines, run, control, |row, run, ProcessedRecord { mut fields, .. }| {
+            let Some(value) = unwrap.read(&mut fields, self.grouping.as_ref()) else { return Ok(()) };
             let labels = series_of(&fields, self.grouping.as_ref())?;
             let (timestamp, offset) = (rows.timestamp(row), rows.offset(row));
             let sample = Sample { timestamp, shard: self.shard.0, offset, value };
@@ -166,15 +166,15 @@ impl Sampler {
             });
             match folds.entry(run) {
                 Entry::Occupied(mut held) => {
-                    let (before, counted) = (held.get().bytes(), held.get().numbers());
+                    let (before, counted) = (held.get().bytes(), held.get().buffered_samples());
                     held.get_mut().add(sample);
                     *bytes += held.get().bytes().saturating_sub(before);
-                    *numbers += held.get().numbers() - counted;
+                    *numbers += held.get().buffered_samples() - counted;
                 }
-                Entry::Vacant(place) => {
-                    let fold = place.insert(Fold::new(self.keep, sample));
+                Entry::Vacant(entry) => {
+                    let fold = entry.insert(Fold::new(self.fold_kind, sample));
                     *bytes += fold.bytes();
-                    *numbers += fold.numbers();
+                    *numbers += fold.buffered_samples();
                 }
             }
             Ok(())

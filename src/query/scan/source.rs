@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use millpond_base::id::ShardId;
-use millpond_block::ids::Ids;
-use millpond_block::l1::L1;
-use millpond_block::records::Records;
+use millpond_block::ids::IdMinimizers;
+use millpond_block::l1::L1Block;
+use millpond_block::records::RecordReader;
 use millpond_block::rows::{Stream, Summary};
 use millpond_block::{BlockBytes, BlockError};
 use millpond_shard::HeadBatch;
@@ -13,46 +13,46 @@ use millpond_storage::segment::{Segment, SegmentError};
 
 use crate::error::QueryError;
 
-pub(super) enum Source {
+pub(super) enum ChunkSource {
     Head(Arc<HeadBatch>),
-    Sealed(InSegment),
+    Sealed(SegmentBlockRef),
 }
 
 /// A block within a segment.
 #[derive(Clone, Debug)]
-pub(super) struct InSegment {
+pub(super) struct SegmentBlockRef {
     pub(super) segment: Arc<Segment>,
     pub(super) block: usize,
 }
 
-impl InSegment {
+impl SegmentBlockRef {
     /// Returns the block's size on disk.
     pub(super) fn len(&self) -> usize {
         self.segment.blocks()[self.block].bytes() as usize
     }
 }
 
-impl BlockBytes for InSegment {
+impl BlockBytes for SegmentBlockRef {
     fn read_at(&self, at: usize, into: &mut [u8]) -> Result<(), BlockError> {
         self.segment.read_part(self.block, at, into).map_err(|error| match error {
-            error if error.is_damage() => BlockError::Cut { have: self.len(), need: at + into.len() },
+            error if error.is_damage() => BlockError::Truncated { have: self.len(), need: at + into.len() },
             error => BlockError::Storage { what: error.to_string() },
         })
     }
 }
 
-impl Source {
-    pub(super) fn span(&self) -> Summary {
+impl ChunkSource {
+    pub(super) fn summary(&self) -> Summary {
         match self {
             Self::Head(batch) => batch.summary(),
-            Self::Sealed(place) => place.segment.blocks()[place.block].summary,
+            Self::Sealed(location) => location.segment.blocks()[location.block].summary,
         }
     }
 
     pub(super) fn is_lost(&self) -> bool {
         match self {
             Self::Head(_) => false,
-            Self::Sealed(place) => place.segment.is_lost(),
+            Self::Sealed(location) => location.segment.is_lost(),
         }
     }
 
@@ -60,51 +60,51 @@ impl Source {
     pub(super) fn streams(&self) -> Box<dyn Iterator<Item = &Stream> + '_> {
         match self {
             Self::Head(batch) => Box::new(batch.streams().iter()),
-            Self::Sealed(place) => Box::new(place.segment.streams_of(place.block)),
+            Self::Sealed(location) => Box::new(location.segment.streams_of(location.block)),
         }
     }
 
     /// Returns false if the lines definitely do not contain these ids. Returns true on a read error, which the next read then reports.
-    pub(super) fn may_hold(&self, ids: &Ids) -> bool {
+    pub(super) fn may_hold(&self, ids: &IdMinimizers) -> bool {
         let found = match self {
-            Self::Head(batch) => batch.may_hold(ids),
-            Self::Sealed(place) => ids.may_be_in(place, place.len()),
+            Self::Head(batch) => batch.may_contain(ids),
+            Self::Sealed(location) => ids.may_be_in(location, location.len()),
         };
         found.unwrap_or(true)
     }
 
     /// Opens the chunk's records.
-    pub(super) fn open(&self, shard: ShardId) -> Result<Records, QueryError> {
+    pub(super) fn open(&self, shard: ShardId) -> Result<RecordReader, QueryError> {
         let records = match self {
             Self::Head(batch) => batch.records(),
-            Self::Sealed(InSegment { segment, .. }) if segment.is_lost() => {
+            Self::Sealed(SegmentBlockRef { segment, .. }) if segment.is_lost() => {
                 let error = segment.read(0).expect_err("reading a lost segment always fails");
                 return Err(unreadable(shard, &error));
             }
-            Self::Sealed(place) => {
-                let streams = place.segment.shared_streams_of(place.block);
-                L1::open_at(Arc::new(place.clone()), place.len(), streams).and_then(|block| {
+            Self::Sealed(location) => {
+                let streams = location.segment.shared_streams_of(location.block);
+                L1Block::open_at(Arc::new(location.clone()), location.len(), streams).and_then(|block| {
                     // A misplaced block has valid checksums too, so compare its summary.
-                    let is_itself = block.summary() == self.span();
-                    if is_itself { block.records() } else { Err(BlockError::Malformed { part: "summary" }) }
+                    let summary_matches = block.summary() == self.summary();
+                    if summary_matches { block.records() } else { Err(BlockError::Malformed { part: "summary" }) }
                 })
             }
         };
-        records.map_err(|error| self.damaged(shard, &error))
+        records.map_err(|error| self.query_error(shard, &error))
     }
 
     /// Converts a block error into a query error that includes the chunk's location.
-    pub(super) fn damaged(&self, shard: ShardId, error: &BlockError) -> QueryError {
+    pub(super) fn query_error(&self, shard: ShardId, error: &BlockError) -> QueryError {
         if let BlockError::Storage { what } = error {
             return QueryError::Storage { shard, what: what.clone() };
         }
-        let (range, place) = match self {
+        let (range, location) = match self {
             Self::Head(batch) => (None, format!("the batch of entry {} at offset {}", batch.index(), batch.base())),
-            Self::Sealed(InSegment { segment, block }) => {
+            Self::Sealed(SegmentBlockRef { segment, block }) => {
                 (Some(segment.range(*block)), format!("{} block {block}", segment.path()))
             }
         };
-        QueryError::Damaged { shard, range, what: format!("{place}: {error}") }
+        QueryError::Damaged { shard, range, what: format!("{location}: {error}") }
     }
 }
 

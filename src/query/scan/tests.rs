@@ -1,34 +1,34 @@
 //! Tests scans of heads and segments against a naive reference implementation.
 
-mod narrowed;
-mod plain;
-mod worlds;
+mod restricted;
+mod reference;
+mod fixtures;
 
-use millpond_base::id::{Index, Key as RequestKey, Term};
+use millpond_base::id::{Index, IdempotencyKey as RequestKey, Term};
 use millpond_base::label::Labels;
 use millpond_base::record::{Record, StreamRecords};
-use millpond_base::retention::Hidden;
+use millpond_base::retention::HiddenRecords;
 use millpond_block::l0;
 use millpond_block::minutes::MINUTE;
-use millpond_shard::{Applied, Command, SealJob, Shard, ShardError, ShardOptions, SubBatch};
+use millpond_shard::{ShardApplyResult, Command, SealJob, Shard, ShardError, ShardOptions, SubBatch};
 use millpond_storage::lossy::LossyDisk;
 use millpond_storage::segment::SegmentWriter;
-use plain::*;
+use reference::*;
 use proptest::prelude::*;
-use worlds::*;
+use fixtures::*;
 
 use super::*;
 use crate::ast::{
-    Expr, FilterOp, LabelChoice, LabelFilter, LabelFormat, LabelSource, LineFilter, LogExpr, MatchOp, Matcher,
-    MetricExpr, Needle, Stage,
+    Expr, FilterOp, LabelSelection, LabelFilter, LabelFormat, LabelSource, LineFilter, LogExpr, MatchOp, Matcher,
+    MetricExpr, FilterOperand, Stage,
 };
-use crate::merge::{AnswerRecord, Gather, Outcome, records};
-use crate::overview::{FieldParameters, Overviewed, VolumeParameters};
-use crate::plan::{Query, RangeParameters, StreamsQuery, StreamsWant};
+use crate::merge::{ResultRecord, ResultMerger, ResultData, records};
+use crate::overview::{FieldParameters, OverviewResult, VolumeParameters};
+use crate::plan::{Query, RangeParameters, StreamsQuery, StreamsResultKind};
 
 /// Returns the number of skipped chunks.
-fn skipped(considered: Considered) -> u64 {
-    let Considered { out_of_range, of_other_streams, hidden, beyond_limit, .. } = considered;
+fn skipped(considered: SkipCounts) -> u64 {
+    let SkipCounts { out_of_range, of_other_streams, hidden, beyond_limit, .. } = considered;
     out_of_range + of_other_streams + hidden + beyond_limit
 }
 
@@ -37,7 +37,7 @@ proptest! {
 
     #[test]
     fn unwrapped_aggregations_match_the_reference(
-        worlds in worlds_of("n=[0-9]{1,2} x=[ab]|n=[0-9]|x=[ab]|n=z x=a"),
+        worlds in arb_shards_with_lines("n=[0-9]{1,2} x=[ab]|n=[0-9]|x=[ab]|n=z x=a"),
         selector in 0..SELECTORS.len(),
         (start, length, step) in (-5_i64..40, 0_i64..40, 1_i64..7),
         (window, offset) in (1_i64..15, -9_i64..9),
@@ -51,10 +51,10 @@ proptest! {
         let (logs, by) = (SELECTORS[selector].0, if grouped { "by (app, x)" } else { "" });
         let text = format!("{op}{logs} | logfmt | unwrap n | __error__=`` [{window}ns] offset {offset}ns) {by}");
         let parameters = RangeParameters { start, end: start + length, step: Some(step), ..Default::default() };
-        let ask = |text: &str, order: &[usize]| answered(Query::range(text, parameters).unwrap(), &worlds, order);
+        let ask = |text: &str, order: &[usize]| run_query(Query::range(text, parameters).unwrap(), &worlds, order);
         let found = ask(&text, &[0, 1]);
         prop_assert_eq!(&found, &ask(&text, &[1, 0]));
-        let name = |record: &AnswerRecord| {
+        let name = |record: &ResultRecord| {
             let parsed = parsed(record);
             if grouped { Labels::new(["app", "x"].map(|name| (name, parsed.get(name).unwrap_or("").to_owned()))) } else { parsed }
         };
@@ -71,7 +71,7 @@ proptest! {
                 let inside = passing.iter().filter(|record| record.timestamp > at - window && record.timestamp <= at);
                 let numbers: Vec<f64> = inside.filter(|record| name(record) == labels).filter_map(number_of).collect();
                 if !numbers.is_empty() {
-                    points.push((point as u32, plain_fold(op, window, &numbers)));
+                    points.push((point as u32, reference_aggregate(op, window, &numbers)));
                 }
             }
             if !points.is_empty() {
@@ -97,7 +97,7 @@ proptest! {
 
     #[test]
     fn counts_after_a_parser_match_the_reference(
-        worlds in worlds_of("n=[0-9] x=[ab]|n=[0-9]|x=[ab]"),
+        worlds in arb_shards_with_lines("n=[0-9] x=[ab]|n=[0-9]|x=[ab]"),
         selector in 0..SELECTORS.len(),
         (start, length, step) in (-5_i64..40, 0_i64..40, 1_i64..7),
         window in 1_i64..15,
@@ -106,13 +106,13 @@ proptest! {
         let op = if bytes { "bytes_over_time" } else { "count_over_time" };
         let range = format!("{op}({} | logfmt | x=`a` | drop n [{window}ns])", SELECTORS[selector].0);
         let parameters = RangeParameters { start, end: start + length, step: Some(step), ..Default::default() };
-        let ask = |text: &str| matrix(answered(Query::range(text, parameters).unwrap(), &worlds, &[0, 1]));
+        let ask = |text: &str| matrix(run_query(Query::range(text, parameters).unwrap(), &worlds, &[0, 1]));
         let mut passing = passing(&all(&worlds), selector, 0);
         passing.retain(|record| record.line.contains("x=a"));
         let points = points_of(start, length, step);
-        prop_assert_eq!(ask(&range), naive(&passing, &points, window, bytes, parsed));
-        let by = |record: &AnswerRecord| Labels::new([("x", "a"), ("app", record.labels.get("app").unwrap_or(""))]);
-        prop_assert_eq!(ask(&format!("sum by (x, app) ({range})")), naive(&passing, &points, window, bytes, by));
+        prop_assert_eq!(ask(&range), reference_counts(&passing, &points, window, bytes, parsed));
+        let by = |record: &ResultRecord| Labels::new([("x", "a"), ("app", record.labels.get("app").unwrap_or(""))]);
+        prop_assert_eq!(ask(&format!("sum by (x, app) ({range})")), reference_counts(&passing, &points, window, bytes, by));
     }
 
     #[test]
@@ -130,7 +130,7 @@ proptest! {
         let parameters = RangeParameters { start, end, limit: Some(limit), direction, step: None };
         let text = format!("{} {}", SELECTORS[selector].0, FILTERS[filter].0);
         let order = if swapped { [1, 0] } else { [0, 1] };
-        let outcome = answered(Query::range(&text, parameters).unwrap(), &worlds, &order);
+        let outcome = run_query(Query::range(&text, parameters).unwrap(), &worlds, &order);
         let mut expected = passing(&all(&worlds), selector, filter);
         expected.retain(|record| record.timestamp >= start && record.timestamp < end);
         expected.sort_by_key(|record| (record.timestamp, record.shard, record.offset));
@@ -138,7 +138,7 @@ proptest! {
             expected.reverse();
         }
         expected.truncate(limit as usize);
-        prop_assert_eq!(outcome, Outcome::Records(expected));
+        prop_assert_eq!(outcome, ResultData::Records(expected));
     }
 
     #[test]
@@ -155,15 +155,15 @@ proptest! {
         let logs = LogExpr { stages: stages(), ..everything() };
         let query = LogQuery { logs, start, end, limit, direction, after: None };
         let order = if swapped { [1, 0] } else { [0, 1] };
-        let outcome = answered(Query::Logs(query), &worlds, &order);
-        let mut expected: Vec<AnswerRecord> = all(&worlds).into_iter().filter_map(process).collect();
+        let outcome = run_query(Query::Logs(query), &worlds, &order);
+        let mut expected: Vec<ResultRecord> = all(&worlds).into_iter().filter_map(process).collect();
         expected.retain(|record| record.timestamp >= start && record.timestamp < end);
         expected.sort_by_key(|record| (record.timestamp, record.shard, record.offset));
         if !forward {
             expected.reverse();
         }
         expected.truncate(limit as usize);
-        prop_assert_eq!(outcome, Outcome::Records(expected));
+        prop_assert_eq!(outcome, ResultData::Records(expected));
     }
 
     #[test]
@@ -176,12 +176,12 @@ proptest! {
         let mut query = OffsetQuery { logs: Some(logs), from: Some(0), limit };
         let mut found = Vec::new();
         while query.from < Some(world.view.end.0) {
-            let Found::Records(part) = scanned(&offsets(query.clone()), &world.view).found else { panic!("expected records") };
+            let PartialData::Records(part) = run_scan(&offsets(query.clone()), &world.view).found else { panic!("expected records") };
             prop_assert!(part.records.len() <= limit as usize && Some(part.next) > query.from);
             query.from = Some(part.next);
             found.extend(records(ShardId(0), part));
         }
-        let expected: Vec<AnswerRecord> = world.all.iter().cloned().filter_map(process).collect();
+        let expected: Vec<ResultRecord> = world.all.iter().cloned().filter_map(process).collect();
         prop_assert_eq!(found, expected);
     }
 
@@ -196,10 +196,10 @@ proptest! {
         let view = &worlds[0].view;
         let Expr::Logs(logs) = crate::parser::parse(SELECTORS[selector].0).unwrap() else { panic!("expected a log query") };
         let direction = Direction::Backward;
-        let want = Want::Records(LogQuery { logs, start, end: start + length, limit, direction, after: None });
-        let hidden = Hidden { tenant: None, matchers: everything().matchers, before };
+        let want = ShardOperation::Records(LogQuery { logs, start, end: start + length, limit, direction, after: None });
+        let hidden = HiddenRecords { tenant: None, matchers: everything().matchers, before };
         let request = ShardRequest { tenant: Some("t".into()), want, hidden: vec![hidden], tenant_label: false };
-        let Partial { weighed: Weighed { segments, blocks, batches }, seen, .. } = scanned(&request, view);
+        let PartialResult { weighed: PruningStats { segments, blocks, batches }, seen, .. } = run_scan(&request, view);
         let of_segments: usize = view.segments.iter().map(|segment| segment.blocks().len()).sum();
         prop_assert_eq!(segments.all, view.segments.len() as u64);
         prop_assert_eq!(blocks.all, of_segments as u64);
@@ -220,9 +220,9 @@ proptest! {
         let mut query = LogQuery { logs: everything(), start: 0, end: 100, limit, direction, after: None };
         let mut found = Vec::new();
         loop {
-            let want = Want::Records(query.clone());
+            let want = ShardOperation::Records(query.clone());
             let request = ShardRequest { tenant: Some("t".into()), want, hidden: Vec::new(), tenant_label: false };
-            let Found::Records(part) = scanned(&request, &world.view).found else { panic!("expected records") };
+            let PartialData::Records(part) = run_scan(&request, &world.view).found else { panic!("expected records") };
             let complete = part.complete;
             found.extend(records(ShardId(0), part));
             if complete {
@@ -245,12 +245,12 @@ proptest! {
         let mut found = Vec::new();
         while query.from < Some(world.view.end.0) {
             let request = offsets(query.clone());
-            let Found::Records(part) = scanned(&request, &world.view).found else { panic!("expected records") };
+            let PartialData::Records(part) = run_scan(&request, &world.view).found else { panic!("expected records") };
             prop_assert!(part.records.len() <= limit as usize);
             query.from = Some(part.next);
             found.extend(records(ShardId(1), part));
         }
-        let expected: Vec<AnswerRecord> = world.all.iter().filter(|record| record.offset >= from).cloned().collect();
+        let expected: Vec<ResultRecord> = world.all.iter().filter(|record| record.offset >= from).cloned().collect();
         prop_assert_eq!(found, expected);
     }
 
@@ -260,38 +260,38 @@ proptest! {
         rules in prop::collection::vec((0..SELECTORS.len(), 0_i64..40, prop::sample::select(vec![None, Some("t"), Some("u")])), 0..4),
         limit in 1_u64..9,
     ) {
-        let hidden: Vec<Hidden> = rules
+        let hidden: Vec<HiddenRecords> = rules
             .iter()
-            .map(|(selector, before, tenant)| Hidden {
+            .map(|(selector, before, tenant)| HiddenRecords {
                 tenant: tenant.map(str::to_owned),
                 matchers: crate::parser::parse_selector(SELECTORS[*selector].0).unwrap(),
                 before: *before,
             })
             .collect();
-        let shown = |record: &AnswerRecord| {
+        let shown = |record: &ResultRecord| {
             let hides = |(selector, before, tenant): &(usize, i64, Option<&str>)| {
                 *tenant != Some("u") && record.timestamp < *before && (SELECTORS[*selector].1)(&record.labels)
             };
             !rules.iter().any(hides)
         };
-        let mut expected: Vec<AnswerRecord> = all(&worlds).into_iter().filter(shown).collect();
+        let mut expected: Vec<ResultRecord> = all(&worlds).into_iter().filter(shown).collect();
         expected.sort_by_key(|record| (record.timestamp, record.shard, record.offset));
         let ask = |text: &str, parameters| {
-            answered_without(Query::range(text, parameters).unwrap(), &worlds, &[0, 1], hidden.clone())
+            run_query_with_hidden(Query::range(text, parameters).unwrap(), &worlds, &[0, 1], hidden.clone())
         };
         let parameters = RangeParameters { start: 0, end: 100, limit: Some(limit), direction: Direction::Forward, step: Some(100) };
         let found = ask("{app=~`.+`}", parameters);
-        let first: Vec<AnswerRecord> = expected.iter().take(usize::try_from(limit).unwrap()).cloned().collect();
-        prop_assert_eq!(found, Outcome::Records(first));
+        let first: Vec<ResultRecord> = expected.iter().take(usize::try_from(limit).unwrap()).cloned().collect();
+        prop_assert_eq!(found, ResultData::Records(first));
         let counted = matrix(ask("sum(count_over_time({app=~`.+`}[101ns]))", parameters));
         let sum: f64 = counted.iter().flat_map(|(_, points)| points).map(|(_, value)| value).sum();
         let (at_start, at_end) = (expected.iter().filter(|record| record.timestamp == 0).count(), expected.len());
         prop_assert_eq!(sum, (at_start + at_end) as f64);
         for world in &worlds {
             let request = ShardRequest { hidden: hidden.clone(), ..offsets(OffsetQuery { logs: None, from: None, limit: 99 }) };
-            let Found::Records(part) = scanned(&request, &world.view).found else { panic!("expected records") };
+            let PartialData::Records(part) = run_scan(&request, &world.view).found else { panic!("expected records") };
             let found = records(world.view.shard, part);
-            let kept: Vec<AnswerRecord> = world.all.iter().filter(|record| shown(record)).cloned().collect();
+            let kept: Vec<ResultRecord> = world.all.iter().filter(|record| shown(record)).cloned().collect();
             prop_assert_eq!(found, kept);
         }
     }
@@ -307,11 +307,11 @@ proptest! {
         if registered {
             view.segments.drain(..=cut);
         }
-        let left: Vec<AnswerRecord> = world.all.iter().filter(|record| record.offset > last).cloned().collect();
+        let left: Vec<ResultRecord> = world.all.iter().filter(|record| record.offset > last).cloned().collect();
         let found = |from| {
             let mut scan = Scan::new(&offsets(OffsetQuery { logs: None, from, limit: 99 }), &view)?;
             while scan.step()? {}
-            let Found::Records(part) = scan.finish().found else { panic!("expected records") };
+            let PartialData::Records(part) = scan.finish().found else { panic!("expected records") };
             Ok(records(ShardId(0), part))
         };
         prop_assert_eq!(found(None), Ok(left.clone()));
@@ -320,7 +320,7 @@ proptest! {
         prop_assert_eq!(found(Some(last)), Err(removed));
         let parameters = RangeParameters { start: 0, end: 100, limit: Some(99), ..Default::default() };
         let request = Query::range("{app=~`.+`}", parameters).unwrap().requests("t").remove(0);
-        let Found::Records(part) = scanned(&request, &view).found else { panic!("expected records") };
+        let PartialData::Records(part) = run_scan(&request, &view).found else { panic!("expected records") };
         prop_assert_eq!(part.records.len(), left.len());
     }
 
@@ -338,14 +338,14 @@ proptest! {
         let range = format!("{op}({} {} [{window}ns])", SELECTORS[selector].0, FILTERS[filter].0);
         let parameters = RangeParameters { start, end: start + length, step: Some(step), ..Default::default() };
         let order = if swapped { [1, 0] } else { [0, 1] };
-        let ask = |text: &str| matrix(answered(Query::range(text, parameters).unwrap(), &worlds, &order));
+        let ask = |text: &str| matrix(run_query(Query::range(text, parameters).unwrap(), &worlds, &order));
         let passing = passing(&all(&worlds), selector, filter);
         let points = points_of(start, length, step);
-        let count = |name: fn(&AnswerRecord) -> Labels| naive(&passing, &points, window, bytes, name);
-        prop_assert_eq!(ask(&range), count(whole));
+        let count = |name: fn(&ResultRecord) -> Labels| reference_counts(&passing, &points, window, bytes, name);
+        prop_assert_eq!(ask(&range), count(all_labels));
         prop_assert_eq!(ask(&format!("sum({range})")), count(|_| Labels::new::<&str, &str>([])));
-        let by_level = |record: &AnswerRecord| {
-            let whole = whole(record);
+        let by_level = |record: &ResultRecord| {
+            let whole = all_labels(record);
             Labels::new(["level", "level_extracted"].map(|name| (name, whole.get(name).unwrap_or("").to_owned())))
         };
         prop_assert_eq!(ask(&format!("sum by (level, level_extracted) ({range})")), count(by_level));
@@ -353,7 +353,7 @@ proptest! {
         let mut sums = ask(&format!("sum without (k, level, level_extracted) ({range})"));
         let mut averages = ask(&format!("avg without (k, level, level_extracted) ({range})"));
         let counts = ask(&format!("count without (k, level, level_extracted) ({range})"));
-        let whole_series = count(whole);
+        let whole_series = count(all_labels);
         for (labels, points) in &counts {
             let (most, sum, average) = (most.remove(0), sums.remove(0), averages.remove(0));
             prop_assert_eq!((&most.0, &sum.0, &average.0), (labels, labels, labels));
@@ -375,7 +375,7 @@ proptest! {
         (start, step, window) in (-2_i64..6, 1_i64..4, 1_i64..4),
         beside in 0_i64..2,
     ) {
-        let sent = |(stream, minute, beside): &(usize, i64, i64)| Sent {
+        let sent = |(stream, minute, beside): &(usize, i64, i64)| TestRecord {
             shard: 0,
             stream: *stream,
             timestamp: minute * MINUTE + beside,
@@ -388,26 +388,26 @@ proptest! {
         let parameters = RangeParameters { start, end: start + length, step: Some(step), ..Default::default() };
         let points: Vec<i64> = points_of(start, length, step).iter().map(|at| at - beside).collect();
         let text = format!("sum by (app) (count_over_time({{app=~`.+`}}[{window}m] offset {beside}ns))");
-        let app = |record: &AnswerRecord| Labels::new([("app", record.labels.get("app").unwrap_or(""))]);
-        let expected = naive(&world.all, &points, window * MINUTE, false, app);
-        prop_assert_eq!(matrix(answered(Query::range(&text, parameters).unwrap(), &[world], &[0])), expected);
+        let app = |record: &ResultRecord| Labels::new([("app", record.labels.get("app").unwrap_or(""))]);
+        let expected = reference_counts(&world.all, &points, window * MINUTE, false, app);
+        prop_assert_eq!(matrix(run_query(Query::range(&text, parameters).unwrap(), &[world], &[0])), expected);
     }
 
     #[test]
     fn counting_json_by_template_agrees_with_parsing_each_line(
-        drawn in prop::collection::vec((0_usize..3, 0_usize..20, 0_u8..7), 20..160),
+        generated in prop::collection::vec((0_usize..3, 0_usize..20, 0_u8..7), 20..160),
         plain in 1_usize..4,
     ) {
         // Most values need no escaping. A head batch is parsed line by line, and a sealed block by template variables.
         let texts = ["a b", "c/d", "e f", r#"say \"no\" to"#, r"C:\\ x", "tab\t x", r"\u0041 b"];
-        let sent = |seal: bool| -> Vec<Sent> {
+        let sent = |seal: bool| -> Vec<TestRecord> {
             let line = |(stream, text, status): &(usize, usize, u8)| {
                 let text = texts.get(*text).unwrap_or(&texts[text % plain]);
                 format!(r#"{{"agent":"{text}","n":{stream}{status},"status":{status}}}"#)
             };
-            let of = |drawn: &(usize, usize, u8)| (drawn.0, line(drawn));
-            let sent = |(stream, line)| Sent { shard: 0, stream, timestamp: 5, line, level: None, seal };
-            drawn.iter().map(of).map(sent).collect()
+            let of = |generated: &(usize, usize, u8)| (generated.0, line(generated));
+            let sent = |(stream, line)| TestRecord { shard: 0, stream, timestamp: 5, line, level: None, seal };
+            generated.iter().map(of).map(sent).collect()
         };
         let worlds = [false, true].map(|seal| world(0, &[sent(seal)]));
         for text in [
@@ -416,11 +416,11 @@ proptest! {
             "sum by (a) (count_over_time({app=~`.+`} | json a=`agent` | a != `` [9ns]))",
         ] {
             let [whole, sealed] = worlds.each_ref().map(|world| {
-                let mut gather = Gather::new(Query::instant(text, 7).unwrap(), "t");
+                let mut gather = ResultMerger::new(Query::instant(text, 7).unwrap(), "t");
                 for (number, request) in gather.requests().into_iter().enumerate() {
-                    gather.add(number, scanned(&request, &world.view)).unwrap();
+                    gather.add(number, run_scan(&request, &world.view)).unwrap();
                 }
-                gather.finish().unwrap().outcome
+                gather.finish().unwrap().data
             });
             prop_assert_eq!(whole, sealed, "{}", text);
         }
@@ -430,13 +430,13 @@ proptest! {
     fn metric_results_do_not_depend_on_shard_order(worlds in worlds()) {
         let text = "avg by (app) (rate({app=~`.+`}[5ns])) * 2 + sum by (app) (rate({app=~`.+`} |= `a` [5ns]))";
         let query = || Query::range(text, RangeParameters { end: 40, step: Some(3), ..Default::default() }).unwrap();
-        prop_assert_eq!(answered(query(), &worlds, &[0, 1]), answered(query(), &worlds, &[1, 0]));
+        prop_assert_eq!(run_query(query(), &worlds, &[0, 1]), run_query(query(), &worlds, &[1, 0]));
     }
 
     #[test]
     fn labels_values_and_series_are_listed(worlds in worlds()) {
         let ask = |want, selectors: &[&str]| {
-            answered(Query::streams(want, selectors, 0, 40).unwrap(), &worlds, &[0, 1])
+            run_query(Query::streams(want, selectors, 0, 40).unwrap(), &worlds, &[0, 1])
         };
         let all = all(&worlds);
         let mut names: Vec<String> =
@@ -444,37 +444,37 @@ proptest! {
         names.retain(|name| name != "__own__");
         names.sort();
         names.dedup();
-        prop_assert_eq!(ask(StreamsWant::Names, &[]), Outcome::Texts(names));
+        prop_assert_eq!(ask(StreamsResultKind::Names, &[]), ResultData::Texts(names));
         let mut values: Vec<String> = all.iter().map(|r| r.labels.get("app").unwrap_or("").to_owned()).collect();
         values.retain(|value| value != "b");
         values.sort();
         values.dedup();
-        prop_assert_eq!(ask(StreamsWant::Values("app".into()), &["{app!=`b`}"]), Outcome::Texts(values));
-        let Outcome::Series(series) = ask(StreamsWant::Series, &["{app=`a`}", "{app=`b`}"]) else { panic!("expected series") };
+        prop_assert_eq!(ask(StreamsResultKind::Values("app".into()), &["{app!=`b`}"]), ResultData::Texts(values));
+        let ResultData::Series(series) = ask(StreamsResultKind::Series, &["{app=`a`}", "{app=`b`}"]) else { panic!("expected series") };
         prop_assert!(series.iter().all(|labels| labels.get("app") != Some("ab") && labels.get("__own__").is_none()));
     }
 
     #[test]
     fn decoding_arbitrary_bytes_never_panics(mut bytes in prop::collection::vec(any::<u8>(), 0..60)) {
         let _ = ShardRequest::decode(&bytes);
-        let _ = Partial::decode(&bytes);
+        let _ = PartialResult::decode(&bytes);
         if let Some(first) = bytes.first_mut() {
             *first = 2;
         }
         let _ = ShardRequest::decode(&bytes);
-        let _ = Partial::decode(&bytes);
+        let _ = PartialResult::decode(&bytes);
     }
 }
 
 #[test]
 fn another_tenant_sees_nothing() {
-    let sent = Sent { shard: 0, stream: 0, timestamp: 1, line: "x".into(), level: None, seal: false };
-    let world = world(0, &[vec![sent.clone()], vec![Sent { seal: true, ..sent }]]);
+    let sent = TestRecord { shard: 0, stream: 0, timestamp: 1, line: "x".into(), level: None, seal: false };
+    let world = world(0, &[vec![sent.clone()], vec![TestRecord { seal: true, ..sent }]]);
     let query = OffsetQuery { logs: None, from: None, limit: 10 };
     let request = |tenant: &str| ShardRequest { tenant: Some(tenant.into()), ..offsets(query.clone()) };
-    let found = |tenant| match scanned(&request(tenant), &world.view).found {
-        Found::Records(found) => found.records.len(),
-        Found::Counts(_) | Found::Folds(_) | Found::Texts(_) | Found::Series(_) | Found::Overview(_) => {
+    let found = |tenant| match run_scan(&request(tenant), &world.view).found {
+        PartialData::Records(found) => found.records.len(),
+        PartialData::Counts(_) | PartialData::Folds(_) | PartialData::Texts(_) | PartialData::Series(_) | PartialData::Overview(_) => {
             panic!("expected records")
         }
     };
@@ -484,21 +484,21 @@ fn another_tenant_sees_nothing() {
 #[test]
 fn long_lines_truncate_a_partial_result_below_the_message_limit() {
     let line = "x".repeat(millpond_base::limits::LINE_BYTES_MAX);
-    let sent = |timestamp| Sent { shard: 0, stream: 0, timestamp, line: line.clone(), level: None, seal: false };
+    let sent = |timestamp| TestRecord { shard: 0, stream: 0, timestamp, line: line.clone(), level: None, seal: false };
     let world = world(0, &(0..40).map(|timestamp| vec![sent(timestamp)]).collect::<Vec<_>>());
     let parameters = RangeParameters { end: 100, limit: Some(30), ..Default::default() };
     let query = Query::range("{app=`a`}", parameters).unwrap();
-    let part = scanned(&query.requests("t")[0], &world.view);
-    assert!(matches!(part.found, Found::Records(found) if !found.complete && found.records.len() < 20));
-    let Outcome::Records(found) = answered(query, &[world], &[0]) else { panic!("expected records") };
+    let part = run_scan(&query.requests("t")[0], &world.view);
+    assert!(matches!(part.found, PartialData::Records(found) if !found.complete && found.records.len() < 20));
+    let ResultData::Records(found) = run_query(query, &[world], &[0]) else { panic!("expected records") };
     assert!(found.iter().map(|record| record.timestamp).eq((10..40).rev()));
 }
 
 #[test]
 fn a_corrupt_block_fails_the_scan() {
-    let sent = Sent { shard: 0, stream: 0, timestamp: 1, line: "x".into(), level: None, seal: true };
+    let sent = TestRecord { shard: 0, stream: 0, timestamp: 1, line: "x".into(), level: None, seal: true };
     let disk = LossyDisk::new(1);
-    let World { view, .. } = world_on(&disk, 0, &[vec![sent]]);
+    let ShardFixture { view, .. } = shard_fixture_on(&disk, 0, &[vec![sent]]);
     assert!(disk.flip_bit(view.segments[0].path(), 60, 3));
     let mut scan = Scan::new(&offsets(OffsetQuery { logs: None, from: None, limit: 10 }), &view).unwrap();
     let error = scan.step().unwrap_err();
@@ -511,8 +511,8 @@ fn a_corrupt_block_fails_the_scan() {
 
 #[test]
 fn a_lost_segment_fails_only_the_queries_that_need_it() {
-    let sent = |timestamp, seal| Sent { shard: 0, stream: 0, timestamp, line: "x".into(), level: None, seal };
-    let World { mut view, .. } = world(0, &[vec![sent(10, true)], vec![sent(20, false)]]);
+    let sent = |timestamp, seal| TestRecord { shard: 0, stream: 0, timestamp, line: "x".into(), level: None, seal };
+    let ShardFixture { mut view, .. } = world(0, &[vec![sent(10, true)], vec![sent(20, false)]]);
     let segment = &view.segments[0];
     view.segments[0] = Arc::new(Segment::lost(ShardId(0), segment.meta(), "gone"));
     let first = |start, end| {
@@ -525,7 +525,7 @@ fn a_lost_segment_fails_only_the_queries_that_need_it() {
     assert_eq!(first(15, 100), Ok(1));
     let lost = first(5, 100).unwrap_err();
     assert!(matches!(&lost, QueryError::Damaged { range: Some(range), .. } if range.earliest == 10), "{lost}");
-    let listed = Want::Streams(StreamsQuery { want: StreamsWant::Series, selectors: Vec::new(), start: 0, end: 100 });
+    let listed = ShardOperation::Streams(StreamsQuery { want: StreamsResultKind::Series, selectors: Vec::new(), start: 0, end: 100 });
     let mut scan =
         Scan::new(&ShardRequest { tenant: None, want: listed, hidden: Vec::new(), tenant_label: false }, &view)
             .unwrap();
@@ -535,8 +535,8 @@ fn a_lost_segment_fails_only_the_queries_that_need_it() {
 #[test]
 fn a_cancelled_scan_stops_at_the_next_record() {
     let sent =
-        |timestamp| Sent { shard: 0, stream: 0, timestamp, line: "n=1".into(), level: None, seal: timestamp == 29 };
-    let World { view, .. } = world(0, &[(0..30).map(sent).collect()]);
+        |timestamp| TestRecord { shard: 0, stream: 0, timestamp, line: "n=1".into(), level: None, seal: timestamp == 29 };
+    let ShardFixture { view, .. } = world(0, &[(0..30).map(sent).collect()]);
     let parameters = RangeParameters { end: 100, step: Some(10), ..Default::default() };
     for text in [
         "{app=`a`} | logfmt | n > 0",
@@ -545,20 +545,20 @@ fn a_cancelled_scan_stops_at_the_next_record() {
     ] {
         let query = Query::range(text, parameters).unwrap();
         let mut scan = Scan::new(&query.requests("t")[0], &view).unwrap();
-        let asked = std::cell::Cell::new(0);
-        let pace = || {
-            asked.set(asked.get() + 1);
-            if asked.get() > 3 { Pace::Stop } else { Pace::GoOn }
+        let request = std::cell::Cell::new(0);
+        let control = || {
+            request.set(request.get() + 1);
+            if request.get() > 3 { ScanControl::Stop } else { ScanControl::Continue }
         };
-        assert_eq!(scan.step_at(&pace), Err(QueryError::Cancelled), "{text}");
-        assert_eq!(asked.get(), 4, "{text}: only three of thirty records are processed");
+        assert_eq!(scan.step_with(&control), Err(QueryError::Cancelled), "{text}");
+        assert_eq!(request.get(), 4, "{text}: only three of thirty records are processed");
     }
 }
 
 #[test]
 fn a_pipeline_error_fails_a_metric_query() {
-    let sent = Sent { shard: 0, stream: 0, timestamp: 1, line: "n=z".into(), level: None, seal: false };
-    let World { view, .. } = world(0, &[vec![sent]]);
+    let sent = TestRecord { shard: 0, stream: 0, timestamp: 1, line: "n=z".into(), level: None, seal: false };
+    let ShardFixture { view, .. } = world(0, &[vec![sent]]);
     let found = |text: &str| {
         let query = Query::instant(text, 5).unwrap();
         let mut scan = Scan::new(&query.requests("t")[0], &view)?;
@@ -575,7 +575,7 @@ fn a_pipeline_error_fails_a_metric_query() {
     let error: QueryError = found("sum by (n) (count_over_time({app=`a`} | json [9ns]))").unwrap_err();
     assert!(matches!(&error, QueryError::Pipeline { error, .. } if error == "JSONParserErr"), "{error}");
     let none = found("sum_over_time({app=`a`} | logfmt | unwrap n | __error__=`` [9ns])");
-    assert_eq!(none, Ok(Found::Folds(Vec::new())));
+    assert_eq!(none, Ok(PartialData::Folds(Vec::new())));
 }
 
 #[test]
@@ -583,7 +583,7 @@ fn a_constant_query_sends_no_shard_requests() {
     let query = Query::instant("vector(1)+vector(1)", 5).unwrap();
     assert!(query.requests("t").is_empty());
     assert!(matches!(query, Query::Metric(ref query) if matches!(query.expr, MetricExpr::Binary { .. })));
-    assert_eq!(answered(query, &[], &[]), Outcome::Vector(5, vec![(Labels::new::<&str, &str>([]), 2.0)]));
+    assert_eq!(run_query(query, &[], &[]), ResultData::Vector(5, vec![(Labels::new::<&str, &str>([]), 2.0)]));
 }
 
 proptest! {
@@ -603,11 +603,11 @@ proptest! {
         expected.retain(|record| {
             record.timestamp >= start && record.timestamp < end && (SELECTORS[selector].1)(&record.labels)
         });
-        let bytes = |record: &AnswerRecord| {
+        let bytes = |record: &ResultRecord| {
             record.line.len() + record.metadata.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
         };
-        let stats = answered(Query::stats(SELECTORS[selector].0, start, end).unwrap(), &worlds, &order);
-        let Outcome::Overview(Overviewed::Stats { streams, entries, bytes: sum, .. }) = stats else { panic!("expected stats") };
+        let stats = run_query(Query::stats(SELECTORS[selector].0, start, end).unwrap(), &worlds, &order);
+        let ResultData::Overview(OverviewResult::Stats { streams, entries, bytes: sum, .. }) = stats else { panic!("expected stats") };
         prop_assert_eq!(entries, expected.len() as u64);
         prop_assert_eq!(sum, expected.iter().map(bytes).sum::<usize>() as u64);
         let mut labels: Vec<Labels> = expected.iter().map(|record| record.labels.clone()).collect();
@@ -617,7 +617,7 @@ proptest! {
         prop_assert_eq!(streams, labels.len());
 
         let parameters = VolumeParameters { start, end, step: Some(step), ranged: true, target: Some("app"), ..Default::default() };
-        let mut found = matrix(answered(Query::volume(SELECTORS[selector].0, parameters).unwrap(), &worlds, &order));
+        let mut found = matrix(run_query(Query::volume(SELECTORS[selector].0, parameters).unwrap(), &worlds, &order));
         found.sort_by(|a, b| a.0.cmp(&b.0));
         let mut sums: std::collections::BTreeMap<Labels, std::collections::BTreeMap<u32, f64>> = Default::default();
         for record in expected.iter().filter(|record| record.labels.get("app").is_some()) {
@@ -633,8 +633,8 @@ proptest! {
     #[test]
     fn every_record_is_counted_under_one_pattern_of_its_level(worlds in worlds(), (start, length) in (0_i64..40, 0_i64..40)) {
         let end = start + length;
-        let outcome = answered(Query::patterns("{app=~`.+`}", start, end, None).unwrap(), &worlds, &[0, 1]);
-        let Outcome::Overview(Overviewed::Patterns(_, patterns)) = outcome else { panic!("expected patterns") };
+        let outcome = run_query(Query::patterns("{app=~`.+`}", start, end, None).unwrap(), &worlds, &[0, 1]);
+        let ResultData::Overview(OverviewResult::Patterns(_, patterns)) = outcome else { panic!("expected patterns") };
         let mut expected: std::collections::BTreeMap<String, u64> = Default::default();
         for record in all(&worlds) {
             let in_range = record.timestamp >= start && record.timestamp < end;
@@ -654,10 +654,10 @@ proptest! {
     fn detected_fields_come_from_the_newest_records(worlds in worlds(), line_limit in 1_u64..9) {
         let parameters = FieldParameters { start: 0, end: 100, line_limit: Some(line_limit), limit: None };
         let query = Query::detected_fields("{app=~`.+`}", None, parameters).unwrap();
-        let Outcome::Overview(Overviewed::Fields(fields, 1_000)) = answered(query, &worlds, &[1, 0]) else { panic!("expected fields") };
+        let ResultData::Overview(OverviewResult::Fields(fields, 1_000)) = run_query(query, &worlds, &[1, 0]) else { panic!("expected fields") };
         let mut expected: std::collections::BTreeMap<String, std::collections::BTreeSet<String>> = Default::default();
         for world in &worlds {
-            let mut newest: Vec<&AnswerRecord> = world.all.iter().filter(|record| record.labels.get("app").is_some()).collect();
+            let mut newest: Vec<&ResultRecord> = world.all.iter().filter(|record| record.labels.get("app").is_some()).collect();
             newest.sort_by_key(|record| std::cmp::Reverse((record.timestamp, record.offset)));
             for record in newest.into_iter().take(usize::try_from(line_limit).unwrap()) {
                 for (name, value) in &record.metadata {

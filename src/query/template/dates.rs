@@ -24,7 +24,7 @@ const WEEKDAYS: [&str; 7] = ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursd
 
 /// A timestamp with a time zone.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Time {
+pub(super) struct TemplateTime {
     /// Seconds since the Unix epoch.
     pub(super) seconds: i64,
     /// Nanoseconds within the second.
@@ -36,7 +36,7 @@ pub(super) struct Time {
 }
 
 /// The calendar fields of a time in its own zone.
-struct Civil {
+struct CivilTime {
     year: i64,
     month: i64,
     day: i64,
@@ -85,7 +85,7 @@ enum LayoutItem {
 enum Pad {
     None,
     Zero,
-    Blank,
+    Space,
 }
 
 /// Each element is listed before its prefixes, so that the longest match wins.
@@ -106,8 +106,8 @@ const PARTS: [(&str, LayoutItem); 37] = [
     ("1", LayoutItem::MonthNumber(Pad::None)),
     ("2006", LayoutItem::Year),
     ("2", LayoutItem::Day(Pad::None)),
-    ("__2", LayoutItem::DayOfYear(Pad::Blank)),
-    ("_2", LayoutItem::Day(Pad::Blank)),
+    ("__2", LayoutItem::DayOfYear(Pad::Space)),
+    ("_2", LayoutItem::Day(Pad::Space)),
     ("3", LayoutItem::Hour12(Pad::None)),
     ("4", LayoutItem::Minute(Pad::None)),
     ("5", LayoutItem::Second(Pad::None)),
@@ -162,7 +162,7 @@ fn next_part(layout: &str) -> (&str, Option<LayoutItem>, &str) {
     (layout, None, "")
 }
 
-impl Time {
+impl TemplateTime {
     pub(super) fn utc(seconds: i64, nanos: u32) -> Self {
         Self { seconds, nanos, offset: 0, zone: Some("UTC".to_owned()) }
     }
@@ -179,15 +179,15 @@ impl Time {
     }
 
     /// Returns the time since the Unix epoch in units of 1/`per_second` seconds. Wraps on overflow, as in Go.
-    pub(super) fn count(&self, per_second: u32) -> i64 {
+    pub(super) fn to_unix(&self, per_second: u32) -> i64 {
         let fraction = i64::from(self.nanos) / (1_000_000_000 / i64::from(per_second));
         self.seconds.wrapping_mul(i64::from(per_second)).wrapping_add(fraction)
     }
 
-    fn civil(&self) -> Civil {
+    fn civil(&self) -> CivilTime {
         let local = self.seconds.saturating_add(self.offset);
         let (year, civil) = civil_from_seconds(local);
-        Civil {
+        CivilTime {
             year,
             month: civil.month().into(),
             day: civil.day().into(),
@@ -210,7 +210,7 @@ impl Time {
         }
     }
 
-    fn format_part(&self, part: LayoutItem, civil: &Civil, out: &mut String) {
+    fn format_part(&self, part: LayoutItem, civil: &CivilTime, out: &mut String) {
         let (hour, minute, second) =
             (civil.second_of_day / 3_600, civil.second_of_day / 60 % 60, civil.second_of_day % 60);
         let hour12 = if hour % 12 == 0 { 12 } else { hour % 12 };
@@ -266,7 +266,7 @@ impl Time {
 
     /// Parses `text` with a Go layout, in UTC unless it has a zone. Returns `None` if it does not match.
     pub(super) fn parse(layout: &str, text: &str) -> Option<Self> {
-        let mut found = Found::default();
+        let mut found = ParsedTimeFields::default();
         let (mut layout, mut text) = (layout, text);
         loop {
             let (before, part, after) = next_part(layout);
@@ -281,7 +281,7 @@ impl Time {
 }
 
 /// Go's default format: `2006-01-02 15:04:05.999999999 -0700 MST`.
-impl fmt::Display for Time {
+impl fmt::Display for TemplateTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let zone = if self.zone.is_some() { "MST" } else { "-0700" };
         f.write_str(&self.format(&format!("2006-01-02 15:04:05.999999999 -0700 {zone}")))
@@ -292,7 +292,7 @@ fn padded(number: i64, pad: Pad, width: usize) -> String {
     match pad {
         Pad::None => number.to_string(),
         Pad::Zero => format!("{number:0width$}"),
-        Pad::Blank => format!("{number:width$}"),
+        Pad::Space => format!("{number:width$}"),
     }
 }
 
@@ -314,7 +314,7 @@ fn skip<'a>(layout: &str, text: &'a str) -> Option<&'a str> {
 
 /// The fields parsed so far.
 #[derive(Default)]
-struct Found {
+struct ParsedTimeFields {
     year: i64,
     month: Option<i64>,
     day: Option<i64>,
@@ -340,20 +340,20 @@ fn number(text: &str, pad: Pad, width: usize, bounds: (i64, i64)) -> Option<(i64
     match pad {
         Pad::Zero => digits(text, width, width, bounds),
         Pad::None => digits(text, 1, width, bounds),
-        Pad::Blank => digits(text.trim_start_matches(' '), 1, width, bounds),
+        Pad::Space => digits(text.trim_start_matches(' '), 1, width, bounds),
     }
 }
 
 /// Returns the index of the name at the start of `text`, ignoring case, and the remainder.
-fn named<'a>(names: &[&str], length: Option<usize>, text: &'a str) -> Option<(usize, &'a str)> {
+fn match_name<'a>(names: &[&str], length: Option<usize>, text: &'a str) -> Option<(usize, &'a str)> {
     names.iter().enumerate().find_map(|(at, name)| {
         let name = &name[..length.unwrap_or(name.len())];
-        let head = text.get(..name.len()).filter(|head| head.eq_ignore_ascii_case(name))?;
-        Some((at, &text[head.len()..]))
+        let prefix = text.get(..name.len()).filter(|prefix| prefix.eq_ignore_ascii_case(name))?;
+        Some((at, &text[prefix.len()..]))
     })
 }
 
-impl Found {
+impl ParsedTimeFields {
     fn read<'a>(&mut self, part: LayoutItem, fraction_follows: bool, text: &'a str) -> Option<&'a str> {
         let mut rest = text;
         let mut take = |found: Option<(i64, &'a str)>| {
@@ -382,15 +382,15 @@ impl Found {
             }
             LayoutItem::Fraction { digits, trimmed, .. } => return self.fraction(text, (!trimmed).then_some(digits)),
             LayoutItem::Month | LayoutItem::ShortMonth => {
-                let (at, after) = named(&MONTHS, (part == LayoutItem::ShortMonth).then_some(3), text)?;
+                let (at, after) = match_name(&MONTHS, (part == LayoutItem::ShortMonth).then_some(3), text)?;
                 self.month = Some(at as i64 + 1);
                 rest = after;
             }
             LayoutItem::Weekday | LayoutItem::ShortWeekday => {
-                rest = named(&WEEKDAYS, (part == LayoutItem::ShortWeekday).then_some(3), text)?.1;
+                rest = match_name(&WEEKDAYS, (part == LayoutItem::ShortWeekday).then_some(3), text)?.1;
             }
             LayoutItem::Noon { upper } => {
-                let (at, after) = named(if upper { &["AM", "PM"] } else { &["am", "pm"] }, None, text)?;
+                let (at, after) = match_name(if upper { &["AM", "PM"] } else { &["am", "pm"] }, None, text)?;
                 self.after_noon = Some(at == 1);
                 rest = after;
             }
@@ -440,7 +440,7 @@ impl Found {
         Some(rest)
     }
 
-    fn time(self) -> Option<Time> {
+    fn time(self) -> Option<TemplateTime> {
         let hour = match self.after_noon {
             Some(true) if self.hour < 12 => self.hour + 12,
             Some(false) if self.hour == 12 => 0,
@@ -458,6 +458,6 @@ impl Found {
             (None, Some(0) | None) => Some("UTC".to_owned()),
             (None, Some(_)) => None,
         };
-        Some(Time { seconds, nanos: self.nanos, offset, zone })
+        Some(TemplateTime { seconds, nanos: self.nanos, offset, zone })
     }
 }

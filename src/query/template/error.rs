@@ -6,12 +6,12 @@
 pub struct TemplateError {
     /// The byte offset in the template.
     pub at: usize,
-    pub cause: Cause,
+    pub cause: TemplateErrorKind,
 }
 
 /// The reason why a template failed to parse or render.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Cause {
+pub enum TemplateErrorKind {
     /// An unexpected token.
     #[error("expected {expected}, found {found}")]
     Expected { expected: &'static str, found: String },
@@ -20,13 +20,13 @@ pub enum Cause {
     Character(char),
     /// `{{` without `}}`.
     #[error("the action that starts here is not closed by }}}}")]
-    OpenAction,
+    UnclosedAction,
     /// `{{/*` without `*/}}`.
     #[error("the comment that starts here is not closed by */}}}}")]
-    OpenComment,
+    UnclosedComment,
     /// A string without a closing quote.
     #[error("the string that starts here is not closed")]
-    OpenString,
+    UnclosedString,
     /// An invalid escape sequence, or one that produces invalid UTF-8.
     #[error("unknown escape in a string")]
     Escape,
@@ -52,11 +52,11 @@ pub enum Cause {
     #[error("{0} is not a function and takes no arguments")]
     NotFunction(String),
     /// A function has the wrong number of arguments.
-    #[error("{name} takes {wanted} arguments, not {found}")]
-    Arguments { name: &'static str, wanted: String, found: usize },
+    #[error("{name} takes {expected} arguments, not {found}")]
+    Arguments { name: &'static str, expected: String, found: usize },
     /// A regular expression that is not a string literal.
     #[error("the regular expression of {0} must be a string literal in the template; it cannot come from a record")]
-    RegexElsewhere(&'static str),
+    RegexNotLiteral(&'static str),
     /// A regular expression that is invalid or exceeds the compiled size limit.
     #[error("error parsing regexp: {0}")]
     Regex(String),
@@ -64,13 +64,13 @@ pub enum Cause {
     #[error("too many {what}: at most {max} in one template")]
     TooMany { what: &'static str, max: usize },
     /// An argument of the wrong type.
-    #[error("{name}: expected {wanted}, found {found}")]
-    Type { name: &'static str, wanted: &'static str, found: &'static str },
+    #[error("{name}: expected {expected}, found {found}")]
+    Type { name: &'static str, expected: &'static str, found: &'static str },
     /// An argument with an invalid value.
-    #[error("{name}: {text:?} is not a valid {wanted}")]
+    #[error("{name}: {text:?} is not a valid {expected}")]
     Value {
         name: &'static str,
-        wanted: &'static str,
+        expected: &'static str,
         /// The value, possibly truncated.
         text: String,
     },

@@ -3,81 +3,81 @@
 
 use std::borrow::Cow;
 
-use super::dates::Time;
-use super::error::Cause;
-use super::value::{Output, Value, Work, from_json};
+use super::dates::TemplateTime;
+use super::error::TemplateErrorKind;
+use super::value::{TemplateOutput, TemplateValue, WorkAllowance, from_json};
 use super::{number, printf, strings};
 use crate::quantity;
 
 /// The arguments of a function call and the remaining work allowance.
-pub(super) struct Call<'c, 'r> {
+pub(super) struct FunctionCall<'c, 'r> {
     pub(super) name: &'static str,
-    pub(super) args: &'c [Value<'r>],
-    pub(super) work: &'c mut Work,
+    pub(super) args: &'c [TemplateValue<'r>],
+    pub(super) work: &'c mut WorkAllowance,
 }
 
-impl<'c, 'r> Call<'c, 'r> {
-    fn mismatch(&self, at: usize, wanted: &'static str) -> Cause {
-        Cause::Type { name: self.name, wanted, found: self.args[at].kind() }
+impl<'c, 'r> FunctionCall<'c, 'r> {
+    fn mismatch(&self, at: usize, expected: &'static str) -> TemplateErrorKind {
+        TemplateErrorKind::Type { name: self.name, expected, found: self.args[at].kind() }
     }
 
     /// Returns the argument at index `at` as a string.
-    pub(super) fn text(&self, at: usize) -> Result<&'c str, Cause> {
+    pub(super) fn text(&self, at: usize) -> Result<&'c str, TemplateErrorKind> {
         text(self.name, &self.args[at])
     }
 
     /// Returns the argument at index `at` as an integer.
-    pub(super) fn int(&self, at: usize) -> Result<i64, Cause> {
-        if let Value::Int(number) = self.args[at] { Ok(number) } else { Err(self.mismatch(at, "int")) }
+    pub(super) fn int(&self, at: usize) -> Result<i64, TemplateErrorKind> {
+        if let TemplateValue::Int(number) = self.args[at] { Ok(number) } else { Err(self.mismatch(at, "int")) }
     }
 
-    fn time(&self, at: usize) -> Result<&'c Time, Cause> {
-        let args: &'c [Value<'r>] = self.args;
-        if let Value::Time(time) = &args[at] { Ok(time) } else { Err(self.mismatch(at, "time")) }
+    fn time(&self, at: usize) -> Result<&'c TemplateTime, TemplateErrorKind> {
+        let args: &'c [TemplateValue<'r>] = self.args;
+        if let TemplateValue::Time(time) = &args[at] { Ok(time) } else { Err(self.mismatch(at, "time")) }
     }
 
     /// Returns an error for an invalid argument value.
-    pub(super) fn refuse(&self, at: usize, wanted: &'static str) -> Cause {
-        let mut text = Output::default();
-        let written = self.args[at].write_inner(&mut text);
+    pub(super) fn invalid_value(&self, at: usize, expected: &'static str) -> TemplateErrorKind {
+        let mut text = TemplateOutput::default();
+        let written = self.args[at].write_default(&mut text);
         let text = if written.is_ok() { text.0.chars().take(64).collect() } else { String::new() };
-        Cause::Value { name: self.name, wanted, text }
+        TemplateErrorKind::Value { name: self.name, expected, text }
     }
 }
 
 /// Returns a function argument as a string.
-pub(super) fn text<'v>(name: &'static str, value: &'v Value<'_>) -> Result<&'v str, Cause> {
-    if let Value::Text(text) = value {
+pub(super) fn text<'v>(name: &'static str, value: &'v TemplateValue<'_>) -> Result<&'v str, TemplateErrorKind> {
+    if let TemplateValue::Text(text) = value {
         Ok(text)
     } else {
-        Err(Cause::Type { name, wanted: "string", found: value.kind() })
+        Err(TemplateErrorKind::Type { name, expected: "string", found: value.kind() })
     }
 }
 
 /// A template function.
 #[derive(Debug)]
-pub(super) struct Function {
+pub(super) struct TemplateFunction {
     pub(super) name: &'static str,
     /// The minimum number of arguments.
-    pub(super) least: usize,
+    pub(super) min_args: usize,
     /// The maximum number of arguments.
-    pub(super) most: usize,
-    pub(super) run: for<'c, 'r> fn(&mut Call<'c, 'r>) -> Result<Value<'r>, Cause>,
+    pub(super) max_args: usize,
+    pub(super) run: for<'c, 'r> fn(&mut FunctionCall<'c, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind>,
 }
 
-impl Function {
+impl TemplateFunction {
     /// Describes the number of arguments for an error message.
-    pub(super) fn wanted(&self) -> String {
-        match (self.least, self.most) {
-            (least, usize::MAX) => format!("at least {least}"),
-            (least, most) if least == most => most.to_string(),
-            (least, most) => format!("{least} to {most}"),
+    pub(super) fn describe_arity(&self) -> String {
+        match (self.min_args, self.max_args) {
+            (min_args, usize::MAX) => format!("at least {min_args}"),
+            (min_args, max_args) if min_args == max_args => max_args.to_string(),
+            (min_args, max_args) => format!("{min_args} to {max_args}"),
         }
     }
 }
 
 /// Looks up a function by name.
-pub(super) fn named(name: &str) -> Option<&'static Function> {
+pub(super) fn lookup(name: &str) -> Option<&'static TemplateFunction> {
     FUNCTIONS.iter().find(|function| function.name == name)
 }
 
@@ -177,99 +177,99 @@ functions! {
 }
 
 /// Tests two values for equality. Returns `None` if their types are not comparable.
-fn same(left: &Value<'_>, right: &Value<'_>) -> Option<bool> {
+fn same(left: &TemplateValue<'_>, right: &TemplateValue<'_>) -> Option<bool> {
     match (left, right) {
-        (Value::Bool(left), Value::Bool(right)) => Some(left == right),
-        (Value::Int(left), Value::Int(right)) => Some(left == right),
-        (Value::Float(left), Value::Float(right)) => Some(left == right),
-        (Value::Text(left), Value::Text(right)) => Some(left == right),
-        (Value::Time(left), Value::Time(right)) => Some(left == right),
-        (Value::Nil, Value::Nil) => Some(true),
-        (Value::Nil, _) | (_, Value::Nil) => Some(false),
+        (TemplateValue::Bool(left), TemplateValue::Bool(right)) => Some(left == right),
+        (TemplateValue::Int(left), TemplateValue::Int(right)) => Some(left == right),
+        (TemplateValue::Float(left), TemplateValue::Float(right)) => Some(left == right),
+        (TemplateValue::Text(left), TemplateValue::Text(right)) => Some(left == right),
+        (TemplateValue::Time(left), TemplateValue::Time(right)) => Some(left == right),
+        (TemplateValue::Nil, TemplateValue::Nil) => Some(true),
+        (TemplateValue::Nil, _) | (_, TemplateValue::Nil) => Some(false),
         _ => None,
     }
 }
 
-fn before(left: &Value<'_>, right: &Value<'_>) -> Option<bool> {
+fn less_than(left: &TemplateValue<'_>, right: &TemplateValue<'_>) -> Option<bool> {
     match (left, right) {
-        (Value::Int(left), Value::Int(right)) => Some(left < right),
-        (Value::Float(left), Value::Float(right)) => Some(left < right),
-        (Value::Text(left), Value::Text(right)) => Some(left < right),
+        (TemplateValue::Int(left), TemplateValue::Int(right)) => Some(left < right),
+        (TemplateValue::Float(left), TemplateValue::Float(right)) => Some(left < right),
+        (TemplateValue::Text(left), TemplateValue::Text(right)) => Some(left < right),
         _ => None,
     }
 }
 
 fn compared<'r>(
-    call: &Call<'_, 'r>,
-    compare: fn(&Value<'_>, &Value<'_>) -> Option<bool>,
+    call: &FunctionCall<'_, 'r>,
+    compare: fn(&TemplateValue<'_>, &TemplateValue<'_>) -> Option<bool>,
     at: (usize, usize),
-) -> Result<bool, Cause> {
+) -> Result<bool, TemplateErrorKind> {
     let (left, right) = (&call.args[at.0], &call.args[at.1]);
-    compare(left, right).ok_or(Cause::Incomparable { name: call.name, left: left.kind(), right: right.kind() })
+    compare(left, right).ok_or(TemplateErrorKind::Incomparable { name: call.name, left: left.kind(), right: right.kind() })
 }
 
 /// Returns true if the first argument equals any of the others.
-fn eq<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
+fn eq<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
     for at in 1..call.args.len() {
         if compared(call, same, (0, at))? {
-            return Ok(Value::Bool(true));
+            return Ok(TemplateValue::Bool(true));
         }
     }
-    Ok(Value::Bool(false))
+    Ok(TemplateValue::Bool(false))
 }
 
-fn ne<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    compared(call, same, (0, 1)).map(|same| Value::Bool(!same))
+fn ne<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    compared(call, same, (0, 1)).map(|same| TemplateValue::Bool(!same))
 }
 
-fn lt<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    compared(call, before, (0, 1)).map(Value::Bool)
+fn lt<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    compared(call, less_than, (0, 1)).map(TemplateValue::Bool)
 }
 
-fn le<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    Ok(Value::Bool(compared(call, before, (0, 1))? || compared(call, same, (0, 1))?))
+fn le<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    Ok(TemplateValue::Bool(compared(call, less_than, (0, 1))? || compared(call, same, (0, 1))?))
 }
 
-fn gt<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    compared(call, before, (1, 0)).map(Value::Bool)
+fn gt<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    compared(call, less_than, (1, 0)).map(TemplateValue::Bool)
 }
 
-fn ge<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    Ok(Value::Bool(compared(call, before, (1, 0))? || compared(call, same, (1, 0))?))
+fn ge<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    Ok(TemplateValue::Bool(compared(call, less_than, (1, 0))? || compared(call, same, (1, 0))?))
 }
 
-fn not<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    Ok(Value::Bool(!call.args[0].is_true()))
+fn not<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    Ok(TemplateValue::Bool(!call.args[0].is_true()))
 }
 
 /// Returns the number of bytes in a string, or of elements in a list or map.
-fn len<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
+fn len<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
     let length = match &call.args[0] {
-        Value::Text(text) => text.len(),
-        Value::List(list) => list.len(),
-        Value::Map(map) => map.len(),
-        Value::Nil | Value::Bool(_) | Value::Int(_) | Value::Float(_) | Value::Time(_) | Value::Labels => {
+        TemplateValue::Text(text) => text.len(),
+        TemplateValue::List(list) => list.len(),
+        TemplateValue::Map(map) => map.len(),
+        TemplateValue::Nil | TemplateValue::Bool(_) | TemplateValue::Int(_) | TemplateValue::Float(_) | TemplateValue::Time(_) | TemplateValue::Labels => {
             return Err(call.mismatch(0, "string, list or map"));
         }
     };
-    Ok(Value::Int(length as i64))
+    Ok(TemplateValue::Int(length as i64))
 }
 
 /// Indexes a list, string or map with each remaining argument in order.
-fn index<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
+fn index<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
     let mut found = call.args[0].clone();
     for at in 1..call.args.len() {
-        let place = |length: usize| {
+        let position = |length: usize| {
             let index = call.int(at)?;
-            let place = usize::try_from(index).ok().filter(|place| *place < length);
-            place.ok_or(Cause::Index { name: call.name, index, length })
+            let position = usize::try_from(index).ok().filter(|position| *position < length);
+            position.ok_or(TemplateErrorKind::Index { name: call.name, index, length })
         };
         found = match &found {
-            Value::List(list) => list[place(list.len())?].clone(),
-            Value::Text(text) => Value::Int(i64::from(text.as_bytes()[place(text.len())?])),
-            Value::Map(map) => map.get(call.text(at)?).cloned().unwrap_or(Value::Nil),
-            Value::Nil | Value::Bool(_) | Value::Int(_) | Value::Float(_) | Value::Time(_) | Value::Labels => {
-                return Err(Cause::Type { name: call.name, wanted: "list, string or map", found: found.kind() });
+            TemplateValue::List(list) => list[position(list.len())?].clone(),
+            TemplateValue::Text(text) => TemplateValue::Int(i64::from(text.as_bytes()[position(text.len())?])),
+            TemplateValue::Map(map) => map.get(call.text(at)?).cloned().unwrap_or(TemplateValue::Nil),
+            TemplateValue::Nil | TemplateValue::Bool(_) | TemplateValue::Int(_) | TemplateValue::Float(_) | TemplateValue::Time(_) | TemplateValue::Labels => {
+                return Err(TemplateErrorKind::Type { name: call.name, expected: "list, string or map", found: found.kind() });
             }
         };
     }
@@ -277,114 +277,114 @@ fn index<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
 }
 
 /// Returns a half-open range of a string or list.
-fn slice<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
+fn slice<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
     let length = match &call.args[0] {
-        Value::Text(text) => text.len(),
-        Value::List(list) => list.len(),
-        Value::Nil
-        | Value::Bool(_)
-        | Value::Int(_)
-        | Value::Float(_)
-        | Value::Time(_)
-        | Value::Map(_)
-        | Value::Labels => return Err(call.mismatch(0, "string or list")),
+        TemplateValue::Text(text) => text.len(),
+        TemplateValue::List(list) => list.len(),
+        TemplateValue::Nil
+        | TemplateValue::Bool(_)
+        | TemplateValue::Int(_)
+        | TemplateValue::Float(_)
+        | TemplateValue::Time(_)
+        | TemplateValue::Map(_)
+        | TemplateValue::Labels => return Err(call.mismatch(0, "string or list")),
     };
     let bound = |at: usize, absent: usize| {
         if at >= call.args.len() {
             return Ok(absent);
         }
         let index = call.int(at)?;
-        let place = usize::try_from(index).ok().filter(|place| *place <= length);
-        place.ok_or(Cause::Index { name: call.name, index, length })
+        let position = usize::try_from(index).ok().filter(|position| *position <= length);
+        position.ok_or(TemplateErrorKind::Index { name: call.name, index, length })
     };
     let (from, to) = (bound(1, 0)?, bound(2, length)?);
     if from > to {
-        return Err(Cause::Index { name: call.name, index: from as i64, length: to });
+        return Err(TemplateErrorKind::Index { name: call.name, index: from as i64, length: to });
     }
-    if let Value::List(list) = &call.args[0] {
-        call.work.spend((to - from).saturating_mul(Work::STEP))?;
-        return Ok(Value::List(list[from..to].to_vec().into()));
+    if let TemplateValue::List(list) = &call.args[0] {
+        call.work.spend((to - from).saturating_mul(WorkAllowance::STEP))?;
+        return Ok(TemplateValue::List(list[from..to].to_vec().into()));
     }
     // The bytes of a split character become U+FFFD.
-    Ok(Value::text(String::from_utf8_lossy(&call.text(0)?.as_bytes()[from..to]).into_owned()))
+    Ok(TemplateValue::text(String::from_utf8_lossy(&call.text(0)?.as_bytes()[from..to]).into_owned()))
 }
 
 /// Returns the second argument, or the first if the second is empty or missing.
-fn default<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
+fn default<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
     let given = call.args.last().filter(|given| call.args.len() > 1 && given.is_true());
     Ok(given.unwrap_or(&call.args[0]).clone())
 }
 
-fn parse_json<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
+fn parse_json<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
     let document = call.text(0)?;
     call.work.spend(document.len() * 16)?;
-    Ok(from_json(document).unwrap_or(Value::Text(Cow::Borrowed(""))))
+    Ok(from_json(document).unwrap_or(TemplateValue::Text(Cow::Borrowed(""))))
 }
 
-fn bytes<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    let found = quantity::bytes(call.text(0)?).ok_or_else(|| call.refuse(0, "byte size"))?;
-    Ok(Value::Float(found as f64))
+fn bytes<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    let found = quantity::bytes(call.text(0)?).ok_or_else(|| call.invalid_value(0, "byte size"))?;
+    Ok(TemplateValue::Float(found as f64))
 }
 
-fn duration<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    let found = quantity::nanoseconds(call.text(0)?).ok_or_else(|| call.refuse(0, "duration"))?;
-    Ok(Value::Float(found as f64 / 1e9))
+fn duration<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    let found = quantity::nanoseconds(call.text(0)?).ok_or_else(|| call.invalid_value(0, "duration"))?;
+    Ok(TemplateValue::Float(found as f64 / 1e9))
 }
 
 /// Formats a time with a layout. An integer is treated as seconds since the Unix epoch.
-fn date<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
+fn date<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
     let layout = call.text(0)?;
     call.work.spend(layout.len() * 64)?;
     let of_seconds;
-    let time = if let Value::Int(seconds) = call.args[1] {
-        of_seconds = Time::utc(seconds, 0);
+    let time = if let TemplateValue::Int(seconds) = call.args[1] {
+        of_seconds = TemplateTime::utc(seconds, 0);
         &of_seconds
     } else {
         call.time(1)?
     };
-    Ok(Value::text(time.format(layout)))
+    Ok(TemplateValue::text(time.format(layout)))
 }
 
-fn read_date<'r>(call: &mut Call<'_, 'r>, text: usize) -> Result<Value<'r>, Cause> {
+fn read_date<'r>(call: &mut FunctionCall<'_, 'r>, text: usize) -> Result<TemplateValue<'r>, TemplateErrorKind> {
     let layout = call.text(0)?;
     call.work.spend(layout.len() * 64)?;
-    Ok(Value::Time(Time::parse(layout, call.text(text)?).unwrap_or_else(Time::zero)))
+    Ok(TemplateValue::Time(TemplateTime::parse(layout, call.text(text)?).unwrap_or_else(TemplateTime::zero)))
 }
 
-fn to_date<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
+fn to_date<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
     read_date(call, 1)
 }
 
-fn to_date_in_zone<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
+fn to_date_in_zone<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
     if !matches!(call.text(1)?, "" | "UTC" | "Local") {
-        return Err(call.refuse(1, "time zone; use UTC or Local (same as UTC)"));
+        return Err(call.invalid_value(1, "time zone; use UTC or Local (same as UTC)"));
     }
     read_date(call, 2)
 }
 
-fn unix_epoch<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    Ok(Value::text(call.time(0)?.seconds.to_string()))
+fn unix_epoch<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    Ok(TemplateValue::text(call.time(0)?.seconds.to_string()))
 }
 
-fn unix_epoch_millis<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    Ok(Value::text(call.time(0)?.count(1_000).to_string()))
+fn unix_epoch_millis<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    Ok(TemplateValue::text(call.time(0)?.to_unix(1_000).to_string()))
 }
 
-fn unix_epoch_nanos<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    Ok(Value::text(call.time(0)?.count(1_000_000_000).to_string()))
+fn unix_epoch_nanos<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    Ok(TemplateValue::text(call.time(0)?.to_unix(1_000_000_000).to_string()))
 }
 
 /// Infers the unit from the number of digits: days, seconds, milliseconds, microseconds or nanoseconds.
-fn unix_to_time<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
+fn unix_to_time<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
     let text = call.text(0)?;
     let number = text.parse::<i64>().ok();
     let time = number.and_then(|number| match text.len() {
-        5 => Some(Time::utc(number * 86_400, 0)),
-        10 => Some(Time::utc(number, 0)),
-        13 => Some(Time::from_nanos(number * 1_000_000)),
-        16 => Some(Time::from_nanos(number * 1_000)),
-        19 => Some(Time::from_nanos(number)),
+        5 => Some(TemplateTime::utc(number * 86_400, 0)),
+        10 => Some(TemplateTime::utc(number, 0)),
+        13 => Some(TemplateTime::from_nanos(number * 1_000_000)),
+        16 => Some(TemplateTime::from_nanos(number * 1_000)),
+        19 => Some(TemplateTime::from_nanos(number)),
         _ => None,
     });
-    time.map(Value::Time).ok_or_else(|| call.refuse(0, "Unix timestamp of 5, 10, 13, 16 or 19 digits"))
+    time.map(TemplateValue::Time).ok_or_else(|| call.invalid_value(0, "Unix timestamp of 5, 10, 13, 16 or 19 digits"))
 }

@@ -1,9 +1,9 @@
 //! The template lexer, which splits a template into literal text and the tokens between `{{` and `}}`.
 
-use super::error::{Cause, TemplateError};
+use super::error::{TemplateErrorKind, TemplateError};
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Token {
+pub(super) enum TemplateToken {
     /// Literal text outside actions, already trimmed by adjacent `{{-` and `-}}`.
     Text(String),
     /// `{{`
@@ -11,7 +11,7 @@ pub(super) enum Token {
     /// `}}`
     Close,
     /// Whitespace, which separates the arguments of a command.
-    Blank,
+    Whitespace,
     /// A function or keyword.
     Name(String),
     /// `.name`. Directly after an operand, it is a field of that operand.
@@ -32,14 +32,14 @@ pub(super) enum Token {
     End,
 }
 
-impl Token {
+impl TemplateToken {
     /// Describes the token for an error message.
     pub(super) fn describe(&self) -> String {
         match self {
             Self::Text(_) => "text".to_owned(),
             Self::Open => "\"{{\"".to_owned(),
             Self::Close => "\"}}\"".to_owned(),
-            Self::Blank => "whitespace".to_owned(),
+            Self::Whitespace => "whitespace".to_owned(),
             Self::Name(name) => format!("{name:?}"),
             Self::Field(name) => format!("\".{name}\""),
             Self::Variable(name) => format!("\"${name}\""),
@@ -53,49 +53,49 @@ impl Token {
     }
 }
 
-const BLANKS: [char; 4] = [' ', '\t', '\r', '\n'];
+const WHITESPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 
-struct Lexer<'a> {
+struct TemplateLexer<'a> {
     text: &'a str,
     at: usize,
-    found: Vec<(Token, usize)>,
+    found: Vec<(TemplateToken, usize)>,
 }
 
 /// Tokenizes a template, returning each token with its byte offset. The last token is `End`.
-pub(super) fn tokens(text: &str) -> Result<Vec<(Token, usize)>, TemplateError> {
-    let mut lexer = Lexer { text, at: 0, found: Vec::new() };
+pub(super) fn tokens(text: &str) -> Result<Vec<(TemplateToken, usize)>, TemplateError> {
+    let mut lexer = TemplateLexer { text, at: 0, found: Vec::new() };
     let mut trim = false;
     loop {
         let rest = &text[lexer.at..];
         let length = rest.find("{{").unwrap_or(rest.len());
         let opened = length < rest.len();
         let inner = &rest[(length + 2).min(rest.len())..];
-        let trims = opened && inner.strip_prefix('-').is_some_and(|inner| inner.starts_with(BLANKS));
+        let trims = opened && inner.strip_prefix('-').is_some_and(|inner| inner.starts_with(WHITESPACE));
         let mut plain = &rest[..length];
-        plain = if trim { plain.trim_start_matches(BLANKS) } else { plain };
-        plain = if trims { plain.trim_end_matches(BLANKS) } else { plain };
+        plain = if trim { plain.trim_start_matches(WHITESPACE) } else { plain };
+        plain = if trims { plain.trim_end_matches(WHITESPACE) } else { plain };
         if !plain.is_empty() {
-            lexer.found.push((Token::Text(plain.to_owned()), lexer.at));
+            lexer.found.push((TemplateToken::Text(plain.to_owned()), lexer.at));
         }
         lexer.at += length;
         if !opened {
-            lexer.found.push((Token::End, lexer.at));
+            lexer.found.push((TemplateToken::End, lexer.at));
             return Ok(lexer.found);
         }
         trim = lexer.action(if trims { 3 } else { 2 })?;
     }
 }
 
-impl<'a> Lexer<'a> {
+impl<'a> TemplateLexer<'a> {
     fn rest(&self) -> &'a str {
         &self.text[self.at..]
     }
 
-    fn refuse(&self, cause: Cause) -> TemplateError {
+    fn error(&self, cause: TemplateErrorKind) -> TemplateError {
         TemplateError { at: self.at, cause }
     }
 
-    fn push(&mut self, token: Token, length: usize) {
+    fn push(&mut self, token: TemplateToken, length: usize) {
         self.found.push((token, self.at));
         self.at += length;
     }
@@ -103,7 +103,7 @@ impl<'a> Lexer<'a> {
     /// If an action ends here, returns the length of its closing delimiter and whether to trim the following whitespace.
     fn close(&self) -> Option<(usize, bool)> {
         let rest = self.rest();
-        let blanks = rest.len() - rest.trim_start_matches(BLANKS).len();
+        let blanks = rest.len() - rest.trim_start_matches(WHITESPACE).len();
         if blanks > 0 && rest[blanks..].starts_with("-}}") {
             return Some((blanks + 3, true));
         }
@@ -113,28 +113,28 @@ impl<'a> Lexer<'a> {
     /// Lexes one action or comment, whose opening delimiter is `open` bytes long. Returns whether to trim the following whitespace.
     fn action(&mut self, open: usize) -> Result<bool, TemplateError> {
         let start = self.at;
-        let comment = self.text[start + open..].trim_start_matches(BLANKS);
+        let comment = self.text[start + open..].trim_start_matches(WHITESPACE);
         if comment.starts_with("/*") && (open == 3 || self.text[start + open..].starts_with("/*")) {
-            let length = comment[2..].find("*/").ok_or_else(|| self.refuse(Cause::OpenComment))?;
+            let length = comment[2..].find("*/").ok_or_else(|| self.error(TemplateErrorKind::UnclosedComment))?;
             self.at = self.text.len() - comment.len() + length + 4;
-            let (length, trim) = self.close().ok_or_else(|| self.refuse(Cause::OpenComment))?;
+            let (length, trim) = self.close().ok_or_else(|| self.error(TemplateErrorKind::UnclosedComment))?;
             self.at += length;
             return Ok(trim);
         }
-        self.push(Token::Open, open);
+        self.push(TemplateToken::Open, open);
         loop {
             if let Some((length, trim)) = self.close() {
-                self.push(Token::Close, length);
+                self.push(TemplateToken::Close, length);
                 return Ok(trim);
             }
             if self.rest().is_empty() {
-                return Err(TemplateError { at: start, cause: Cause::OpenAction });
+                return Err(TemplateError { at: start, cause: TemplateErrorKind::UnclosedAction });
             }
-            self.word()?;
+            self.token()?;
         }
     }
 
-    fn word(&mut self) -> Result<(), TemplateError> {
+    fn token(&mut self) -> Result<(), TemplateError> {
         let rest = self.rest();
         let c = rest.chars().next().expect("the caller checked for the end of the input");
         let name = |from: usize| {
@@ -142,25 +142,25 @@ impl<'a> Lexer<'a> {
             (rest[from..from + length].to_owned(), from + length)
         };
         match c {
-            c if BLANKS.contains(&c) => self.push(Token::Blank, rest.len() - rest.trim_start_matches(BLANKS).len()),
+            c if WHITESPACE.contains(&c) => self.push(TemplateToken::Whitespace, rest.len() - rest.trim_start_matches(WHITESPACE).len()),
             '"' | '`' | '\'' => return self.quoted(c),
             '$' => {
                 let (name, length) = name(1);
-                self.push(Token::Variable(name), length);
+                self.push(TemplateToken::Variable(name), length);
             }
             c if c.is_alphabetic() || c == '_' => {
                 let (name, length) = name(0);
-                self.push(Token::Name(name), length);
+                self.push(TemplateToken::Name(name), length);
             }
             '.' if !rest[1..].starts_with(|c: char| c.is_ascii_digit()) => match name(1) {
-                (name, 1) if name.is_empty() => self.push(Token::Dot, 1),
-                (name, length) => self.push(Token::Field(name), length),
+                (name, 1) if name.is_empty() => self.push(TemplateToken::Dot, 1),
+                (name, length) => self.push(TemplateToken::Field(name), length),
             },
             c if c.is_ascii_digit() || matches!(c, '.' | '+' | '-') => return self.number(),
             c => {
                 let symbol = ["|", "(", ")", ",", ":=", "="].into_iter().find(|symbol| rest.starts_with(symbol));
-                let symbol = symbol.ok_or_else(|| self.refuse(Cause::Character(c)))?;
-                self.push(Token::Symbol(symbol), symbol.len());
+                let symbol = symbol.ok_or_else(|| self.error(TemplateErrorKind::Character(c)))?;
+                self.push(TemplateToken::Symbol(symbol), symbol.len());
             }
         }
         Ok(())
@@ -177,7 +177,7 @@ impl<'a> Lexer<'a> {
             !(sign || c.is_alphanumeric() || matches!(c, '.' | '_'))
         });
         let word = &rest[..end.unwrap_or(rest.len())];
-        let token = super::number::literal(word).ok_or_else(|| self.refuse(Cause::Number(word.to_owned())))?;
+        let token = super::number::literal(word).ok_or_else(|| self.error(TemplateErrorKind::Number(word.to_owned())))?;
         self.push(token, word.len());
         Ok(())
     }
@@ -185,7 +185,7 @@ impl<'a> Lexer<'a> {
     /// Lexes a string, raw string or character literal.
     fn quoted(&mut self, quote: char) -> Result<(), TemplateError> {
         let (start, raw) = (self.at, quote == '`');
-        let open = TemplateError { at: start, cause: Cause::OpenString };
+        let open = TemplateError { at: start, cause: TemplateErrorKind::UnclosedString };
         let mut bytes = Vec::new();
         let mut rest = self.rest()[1..].chars();
         loop {
@@ -194,21 +194,21 @@ impl<'a> Lexer<'a> {
                 Some('\n') if !raw => return Err(open),
                 Some(c) if c == quote => break,
                 Some('\\') if !raw => {
-                    escape(&mut rest, &mut bytes).ok_or(TemplateError { at: start, cause: Cause::Escape })?;
+                    escape(&mut rest, &mut bytes).ok_or(TemplateError { at: start, cause: TemplateErrorKind::Escape })?;
                 }
                 Some(c) => bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
             }
         }
         let length = self.rest().len() - rest.as_str().len();
-        let text = String::from_utf8(bytes).map_err(|_| TemplateError { at: start, cause: Cause::Escape })?;
+        let text = String::from_utf8(bytes).map_err(|_| TemplateError { at: start, cause: TemplateErrorKind::Escape })?;
         if quote != '\'' {
-            self.push(Token::Quoted(text), length);
+            self.push(TemplateToken::Quoted(text), length);
             return Ok(());
         }
         let mut chars = text.chars();
         match (chars.next(), chars.next()) {
-            (Some(c), None) => self.push(Token::Int(i64::from(u32::from(c))), length),
-            _ => return Err(TemplateError { at: start, cause: Cause::Rune }),
+            (Some(c), None) => self.push(TemplateToken::Int(i64::from(u32::from(c))), length),
+            _ => return Err(TemplateError { at: start, cause: TemplateErrorKind::Rune }),
         }
         Ok(())
     }

@@ -11,17 +11,17 @@ mod lexer;
 mod number;
 mod parser;
 mod printf;
-mod run;
+mod render;
 mod strings;
 #[cfg(test)]
 mod tests;
 mod value;
 
-pub use error::{Cause, TemplateError};
+pub use error::{TemplateErrorKind, TemplateError};
 
 /// The record that a template is rendered for.
 #[derive(Clone, Copy)]
-pub struct Context<'a> {
+pub struct TemplateContext<'a> {
     /// The line, for `__line__`.
     pub line: &'a str,
     /// Nanoseconds since the Unix epoch, for `__timestamp__`.
@@ -32,7 +32,7 @@ pub struct Context<'a> {
 
 /// A compiled template.
 #[derive(Clone, Debug)]
-pub struct Template(parser::Tree);
+pub struct Template(parser::TemplateTree);
 
 impl Template {
     /// Parses a template. Fails if it is invalid or exceeds a limit.
@@ -41,12 +41,12 @@ impl Template {
     }
 
     /// Returns the number of compiled regular expressions in the template.
-    pub fn regexes(&self) -> usize {
+    pub fn regex_count(&self) -> usize {
         self.0.regexes
     }
 
     /// Renders the template for a record. Fails if a function gets an invalid argument or a limit is exceeded.
-    pub fn render(&self, context: &Context<'_>) -> Result<String, TemplateError> {
-        run::render(&self.0, context)
+    pub fn render(&self, context: &TemplateContext<'_>) -> Result<String, TemplateError> {
+        render::render(&self.0, context)
     }
 }

@@ -2,27 +2,27 @@
 //!
 //! As in Loki, floating-point addition, subtraction, multiplication and division use decimal arithmetic, so 0.1 + 0.2 is 0.3.
 
-use super::error::Cause;
-use super::functions::Call;
-use super::lexer::Token;
-use super::value::Value;
+use super::error::TemplateErrorKind;
+use super::functions::FunctionCall;
+use super::lexer::TemplateToken;
+use super::value::TemplateValue;
 
 /// Parses a number literal. It is a float if it has a point or an exponent, and an integer otherwise.
-pub(super) fn literal(word: &str) -> Option<Token> {
+pub(super) fn literal(word: &str) -> Option<TemplateToken> {
     let plain = word.replace('_', "");
     let digits = plain.trim_start_matches(['+', '-']);
     if plain.len() - digits.len() > 1 || word.ends_with('_') {
         return None;
     }
     if let Some(found) = integer(&plain, true) {
-        return Some(Token::Int(found));
+        return Some(TemplateToken::Int(found));
     }
     let known = digits.starts_with(|c: char| c.is_ascii_digit() || c == '.')
         && digits.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'.' | b'e' | b'E' | b'+' | b'-'));
     // An integer that overflows is rejected instead of being rounded to a float.
     let floating = digits.contains(['.', 'e', 'E']);
     let found = plain.parse::<f64>().ok().filter(|found| known && floating && found.is_finite())?;
-    Some(Token::Float(found))
+    Some(TemplateToken::Float(found))
 }
 
 /// Parses a decimal integer, or one with a `0x`, `0o` or `0b` prefix. If `octal` is set, a leading `0` means base 8.
@@ -98,113 +98,113 @@ fn exponent_of(exponent: i32) -> String {
 }
 
 /// Converts any value to an integer. A numeric string is truncated at its decimal point, and non-numeric values become 0.
-pub(super) fn to_int(value: &Value<'_>) -> i64 {
+pub(super) fn to_int(value: &TemplateValue<'_>) -> i64 {
     match value {
-        Value::Int(value) => *value,
-        Value::Float(value) => *value as i64,
-        Value::Bool(value) => i64::from(*value),
-        Value::Text(text) => {
+        TemplateValue::Int(value) => *value,
+        TemplateValue::Float(value) => *value as i64,
+        TemplateValue::Bool(value) => i64::from(*value),
+        TemplateValue::Text(text) => {
             let whole = text.split_once('.').filter(|(_, rest)| rest.bytes().all(|byte| byte.is_ascii_digit()));
             integer(whole.map_or(text.as_ref(), |(whole, _)| whole), false).unwrap_or(0)
         }
-        Value::Nil | Value::Time(_) | Value::List(_) | Value::Map(_) | Value::Labels => 0,
+        TemplateValue::Nil | TemplateValue::Time(_) | TemplateValue::List(_) | TemplateValue::Map(_) | TemplateValue::Labels => 0,
     }
 }
 
 /// Like `to_int`, but converts to a float.
-pub(super) fn to_float(value: &Value<'_>) -> f64 {
+pub(super) fn to_float(value: &TemplateValue<'_>) -> f64 {
     match value {
-        Value::Int(value) => *value as f64,
-        Value::Float(value) => *value,
-        Value::Bool(value) => f64::from(u8::from(*value)),
-        Value::Text(text) => text.parse().unwrap_or(0.0),
-        Value::Nil | Value::Time(_) | Value::List(_) | Value::Map(_) | Value::Labels => 0.0,
+        TemplateValue::Int(value) => *value as f64,
+        TemplateValue::Float(value) => *value,
+        TemplateValue::Bool(value) => f64::from(u8::from(*value)),
+        TemplateValue::Text(text) => text.parse().unwrap_or(0.0),
+        TemplateValue::Nil | TemplateValue::Time(_) | TemplateValue::List(_) | TemplateValue::Map(_) | TemplateValue::Labels => 0.0,
     }
 }
 
-fn ints(call: &Call<'_, '_>, mut join: impl FnMut(i64, i64) -> Option<i64>) -> Result<i64, Cause> {
+fn ints(call: &FunctionCall<'_, '_>, mut join: impl FnMut(i64, i64) -> Option<i64>) -> Result<i64, TemplateErrorKind> {
     let mut numbers = call.args.iter().map(to_int);
     let first = numbers.next().unwrap_or(0);
-    numbers.try_fold(first, |left, right| join(left, right).ok_or(Cause::DivisionByZero(call.name)))
+    numbers.try_fold(first, |left, right| join(left, right).ok_or(TemplateErrorKind::DivisionByZero(call.name)))
 }
 
-fn floats(call: &Call<'_, '_>, mut join: impl FnMut(f64, f64) -> Option<f64>) -> Result<f64, Cause> {
+fn floats(call: &FunctionCall<'_, '_>, mut join: impl FnMut(f64, f64) -> Option<f64>) -> Result<f64, TemplateErrorKind> {
     let mut numbers = call.args.iter().map(to_float);
     let first = numbers.next().unwrap_or(0.0);
-    numbers.try_fold(first, |left, right| join(left, right).ok_or(Cause::DivisionByZero(call.name)))
+    numbers.try_fold(first, |left, right| join(left, right).ok_or(TemplateErrorKind::DivisionByZero(call.name)))
 }
 
-pub(super) fn add<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    ints(call, |left, right| Some(left.wrapping_add(right))).map(Value::Int)
+pub(super) fn add<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    ints(call, |left, right| Some(left.wrapping_add(right))).map(TemplateValue::Int)
 }
 
-pub(super) fn sub<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    ints(call, |left, right| Some(left.wrapping_sub(right))).map(Value::Int)
+pub(super) fn sub<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    ints(call, |left, right| Some(left.wrapping_sub(right))).map(TemplateValue::Int)
 }
 
-pub(super) fn mul<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    ints(call, |left, right| Some(left.wrapping_mul(right))).map(Value::Int)
+pub(super) fn mul<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    ints(call, |left, right| Some(left.wrapping_mul(right))).map(TemplateValue::Int)
 }
 
-pub(super) fn div<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    ints(call, |left, right| (right != 0).then(|| left.wrapping_div(right))).map(Value::Int)
+pub(super) fn div<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    ints(call, |left, right| (right != 0).then(|| left.wrapping_div(right))).map(TemplateValue::Int)
 }
 
-pub(super) fn modulo<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    ints(call, |left, right| (right != 0).then(|| left.wrapping_rem(right))).map(Value::Int)
+pub(super) fn modulo<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    ints(call, |left, right| (right != 0).then(|| left.wrapping_rem(right))).map(TemplateValue::Int)
 }
 
-pub(super) fn max<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    ints(call, |left, right| Some(left.max(right))).map(Value::Int)
+pub(super) fn max<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    ints(call, |left, right| Some(left.max(right))).map(TemplateValue::Int)
 }
 
-pub(super) fn min<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    ints(call, |left, right| Some(left.min(right))).map(Value::Int)
+pub(super) fn min<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    ints(call, |left, right| Some(left.min(right))).map(TemplateValue::Int)
 }
 
-pub(super) fn maxf<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    floats(call, |left, right| Some(if left.is_nan() { left } else { left.max(right) })).map(Value::Float)
+pub(super) fn maxf<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    floats(call, |left, right| Some(if left.is_nan() { left } else { left.max(right) })).map(TemplateValue::Float)
 }
 
-pub(super) fn minf<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    floats(call, |left, right| Some(if left.is_nan() { left } else { left.min(right) })).map(Value::Float)
+pub(super) fn minf<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    floats(call, |left, right| Some(if left.is_nan() { left } else { left.min(right) })).map(TemplateValue::Float)
 }
 
-pub(super) fn addf<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    floats(call, |left, right| Some(decimal(left, right, Decimal::add).unwrap_or(left + right))).map(Value::Float)
+pub(super) fn addf<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    floats(call, |left, right| Some(decimal(left, right, Decimal::add).unwrap_or(left + right))).map(TemplateValue::Float)
 }
 
-pub(super) fn subf<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    floats(call, |left, right| Some(decimal(left, -right, Decimal::add).unwrap_or(left - right))).map(Value::Float)
+pub(super) fn subf<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    floats(call, |left, right| Some(decimal(left, -right, Decimal::add).unwrap_or(left - right))).map(TemplateValue::Float)
 }
 
-pub(super) fn mulf<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    floats(call, |left, right| Some(decimal(left, right, Decimal::mul).unwrap_or(left * right))).map(Value::Float)
+pub(super) fn mulf<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    floats(call, |left, right| Some(decimal(left, right, Decimal::mul).unwrap_or(left * right))).map(TemplateValue::Float)
 }
 
-pub(super) fn divf<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
+pub(super) fn divf<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
     floats(call, |left, right| (right != 0.0).then(|| decimal(left, right, Decimal::div).unwrap_or(left / right)))
-        .map(Value::Float)
+        .map(TemplateValue::Float)
 }
 
-pub(super) fn ceil<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    Ok(Value::Float(to_float(&call.args[0]).ceil()))
+pub(super) fn ceil<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    Ok(TemplateValue::Float(to_float(&call.args[0]).ceil()))
 }
 
-pub(super) fn floor<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    Ok(Value::Float(to_float(&call.args[0]).floor()))
+pub(super) fn floor<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    Ok(TemplateValue::Float(to_float(&call.args[0]).floor()))
 }
 
-pub(super) fn int<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    Ok(Value::Int(to_int(&call.args[0])))
+pub(super) fn int<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    Ok(TemplateValue::Int(to_int(&call.args[0])))
 }
 
-pub(super) fn float64<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    Ok(Value::Float(to_float(&call.args[0])))
+pub(super) fn float64<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    Ok(TemplateValue::Float(to_float(&call.args[0])))
 }
 
 /// `round number digits [threshold]`. Rounds away from zero if the remainder is at least `threshold`, which defaults to 0.5.
-pub(super) fn round<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
+pub(super) fn round<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
     let (number, digits) = (to_float(&call.args[0]), call.int(1)?);
     let from = call.args.get(2).map_or(0.5, to_float);
     let scale = 10_f64.powi(digits.clamp(-400, 400) as i32);
@@ -214,7 +214,7 @@ pub(super) fn round<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     let rounded = (whole + up) / scale;
     // If scaling overflows, there is nothing to round.
     let found = if rounded.is_finite() { rounded.copysign(number) } else { number };
-    Ok(Value::Float(if found == 0.0 { 0.0 } else { found }))
+    Ok(TemplateValue::Float(if found == 0.0 { 0.0 } else { found }))
 }
 
 /// `coefficient` times ten to the power of `exponent`.

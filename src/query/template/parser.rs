@@ -5,18 +5,18 @@
 use millpond_base::limits::{QUERY_REGEXES_MAX, TEMPLATE_DEPTH_MAX};
 use regex_automata::meta::Regex;
 
-use super::error::{Cause, TemplateError};
-use super::functions::{self, Function};
-use super::lexer::{self, Token};
+use super::error::{TemplateErrorKind, TemplateError};
+use super::functions::{self, TemplateFunction};
+use super::lexer::{self, TemplateToken};
 use crate::error::{ParseCause, QueryError};
-use crate::pattern;
+use crate::filters;
 
 /// A template expression.
 #[derive(Clone, Debug)]
-pub(super) struct Expr {
+pub(super) struct TemplateExpr {
     /// The byte offset in the template.
     pub(super) at: usize,
-    pub(super) kind: Kind,
+    pub(super) kind: TemplateExprKind,
     /// The nesting depth, including this expression.
     depth: usize,
 }
@@ -31,7 +31,7 @@ pub(super) enum RegexUse {
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Kind {
+pub(super) enum TemplateExprKind {
     Nil,
     Bool(bool),
     Int(i64),
@@ -41,48 +41,48 @@ pub(super) enum Kind {
     Dot,
     /// A variable by slot index. Slot 0 is `$`.
     Variable(usize),
-    Field(Box<Expr>, String),
+    Field(Box<TemplateExpr>, String),
     /// `__line__`
     Line,
     /// `__timestamp__`
     Timestamp,
-    Call(&'static Function, Vec<Expr>),
+    Call(&'static TemplateFunction, Vec<TemplateExpr>),
     /// Evaluates to the first false argument, or the last.
-    And(Vec<Expr>),
+    And(Vec<TemplateExpr>),
     /// Evaluates to the first true argument, or the last.
-    Or(Vec<Expr>),
-    Regex(RegexUse, Box<Regex>, Vec<Expr>),
+    Or(Vec<TemplateExpr>),
+    Regex(RegexUse, Box<Regex>, Vec<TemplateExpr>),
 }
 
 /// One branch of `if` or `with`.
 #[derive(Clone, Debug)]
-pub(super) struct Arm {
-    pub(super) test: Expr,
+pub(super) struct ConditionalArm {
+    pub(super) test: TemplateExpr,
     pub(super) variable: Option<usize>,
-    pub(super) body: Vec<Node>,
+    pub(super) body: Vec<TemplateNode>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Node {
+pub(super) enum TemplateNode {
     Text {
         at: usize,
         text: String,
     },
-    Write(Expr),
+    Write(TemplateExpr),
     /// `$x := ..` or `$x = ..`
-    Set(usize, Expr),
+    Set(usize, TemplateExpr),
     /// `if`, or `with` if `changes_dot` is set.
-    Choose {
+    Conditional {
         changes_dot: bool,
-        arms: Vec<Arm>,
-        otherwise: Vec<Node>,
+        arms: Vec<ConditionalArm>,
+        otherwise: Vec<TemplateNode>,
     },
     Range {
-        of: Expr,
+        of: TemplateExpr,
         key: Option<usize>,
         value: Option<usize>,
-        body: Vec<Node>,
-        otherwise: Vec<Node>,
+        body: Vec<TemplateNode>,
+        otherwise: Vec<TemplateNode>,
     },
     Break,
     Continue,
@@ -90,8 +90,8 @@ pub(super) enum Node {
 
 /// A parsed template.
 #[derive(Clone, Debug)]
-pub(super) struct Tree {
-    pub(super) nodes: Vec<Node>,
+pub(super) struct TemplateTree {
+    pub(super) nodes: Vec<TemplateNode>,
     /// The maximum number of variables in scope at once, including `$`.
     pub(super) variables: usize,
     pub(super) regexes: usize,
@@ -99,105 +99,105 @@ pub(super) struct Tree {
 
 /// The terminator of a list of nodes.
 #[derive(Clone, Copy, PartialEq)]
-enum Stop {
+enum BlockTerminator {
     End,
-    /// `else`. `again` is set if another condition follows, as in `else if`.
+    /// `else`. `has_condition` is set if another condition follows, as in `else if`.
     Else {
-        again: bool,
+        has_condition: bool,
     },
-    Text,
+    EndOfInput,
 }
 
-struct Parser {
-    tokens: Vec<(Token, usize)>,
+struct TemplateParser {
+    tokens: Vec<(TemplateToken, usize)>,
     at: usize,
     /// The names of the variables in scope, by slot index.
     variables: Vec<String>,
-    variables_most: usize,
+    variables_max: usize,
     regexes: usize,
     depth: usize,
     loops: usize,
 }
 
-pub(super) fn parse(text: &str) -> Result<Tree, TemplateError> {
+pub(super) fn parse(text: &str) -> Result<TemplateTree, TemplateError> {
     let tokens = lexer::tokens(text)?;
     let mut parser =
-        Parser { tokens, at: 0, variables: vec![String::new()], variables_most: 1, regexes: 0, depth: 0, loops: 0 };
+        TemplateParser { tokens, at: 0, variables: vec![String::new()], variables_max: 1, regexes: 0, depth: 0, loops: 0 };
     let (nodes, stop, at) = parser.nodes()?;
     match stop {
-        Stop::Text => Ok(Tree { nodes, variables: parser.variables_most, regexes: parser.regexes }),
-        Stop::End => Err(unexpected(at, "the end of the template", &Token::Name("end".into()))),
-        Stop::Else { .. } => Err(unexpected(at, "the end of the template", &Token::Name("else".into()))),
+        BlockTerminator::EndOfInput => Ok(TemplateTree { nodes, variables: parser.variables_max, regexes: parser.regexes }),
+        BlockTerminator::End => Err(unexpected(at, "the end of the template", &TemplateToken::Name("end".into()))),
+        BlockTerminator::Else { .. } => Err(unexpected(at, "the end of the template", &TemplateToken::Name("else".into()))),
     }
 }
 
-fn unexpected(at: usize, expected: &'static str, found: &Token) -> TemplateError {
-    TemplateError { at, cause: Cause::Expected { expected, found: found.describe() } }
+fn unexpected(at: usize, expected: &'static str, found: &TemplateToken) -> TemplateError {
+    TemplateError { at, cause: TemplateErrorKind::Expected { expected, found: found.describe() } }
 }
 
-fn too_deep(depth: usize, at: usize) -> Result<(), TemplateError> {
-    let cause = Cause::TooMany { what: "nested blocks, parentheses or pipes", max: TEMPLATE_DEPTH_MAX };
+fn check_depth(depth: usize, at: usize) -> Result<(), TemplateError> {
+    let cause = TemplateErrorKind::TooMany { what: "nested blocks, parentheses or pipes", max: TEMPLATE_DEPTH_MAX };
     if depth < TEMPLATE_DEPTH_MAX { Ok(()) } else { Err(TemplateError { at, cause }) }
 }
 
 /// Creates an expression, checking the nesting limit.
-fn expr(at: usize, kind: Kind) -> Result<Expr, TemplateError> {
+fn expr(at: usize, kind: TemplateExprKind) -> Result<TemplateExpr, TemplateError> {
     let depth = match &kind {
-        Kind::Field(of, _) => of.depth + 1,
-        Kind::Call(_, args) | Kind::And(args) | Kind::Or(args) | Kind::Regex(_, _, args) => {
+        TemplateExprKind::Field(of, _) => of.depth + 1,
+        TemplateExprKind::Call(_, args) | TemplateExprKind::And(args) | TemplateExprKind::Or(args) | TemplateExprKind::Regex(_, _, args) => {
             args.iter().map(|arg| arg.depth).max().unwrap_or(0) + 1
         }
-        Kind::Nil
-        | Kind::Bool(_)
-        | Kind::Int(_)
-        | Kind::Float(_)
-        | Kind::Text(_)
-        | Kind::Dot
-        | Kind::Variable(_)
-        | Kind::Line
-        | Kind::Timestamp => 1,
+        TemplateExprKind::Nil
+        | TemplateExprKind::Bool(_)
+        | TemplateExprKind::Int(_)
+        | TemplateExprKind::Float(_)
+        | TemplateExprKind::Text(_)
+        | TemplateExprKind::Dot
+        | TemplateExprKind::Variable(_)
+        | TemplateExprKind::Line
+        | TemplateExprKind::Timestamp => 1,
     };
-    too_deep(depth - 1, at)?;
-    Ok(Expr { at, kind, depth })
+    check_depth(depth - 1, at)?;
+    Ok(TemplateExpr { at, kind, depth })
 }
 
-impl Parser {
-    fn peek(&self) -> &Token {
+impl TemplateParser {
+    fn peek(&self) -> &TemplateToken {
         &self.tokens[self.at].0
     }
 
-    fn place(&self) -> usize {
+    fn position(&self) -> usize {
         self.tokens[self.at].1
     }
 
-    fn next(&mut self) -> (Token, usize) {
+    fn next(&mut self) -> (TemplateToken, usize) {
         let found = self.tokens[self.at].clone();
         // Never advance past the final `End` token.
         self.at = (self.at + 1).min(self.tokens.len() - 1);
         found
     }
 
-    fn refuse<T>(&self, expected: &'static str) -> Result<T, TemplateError> {
-        Err(unexpected(self.place(), expected, self.peek()))
+    fn expected<T>(&self, expected: &'static str) -> Result<T, TemplateError> {
+        Err(unexpected(self.position(), expected, self.peek()))
     }
 
-    fn skip_blank(&mut self) {
-        while *self.peek() == Token::Blank {
+    fn skip_whitespace(&mut self) {
+        while *self.peek() == TemplateToken::Whitespace {
             self.next();
         }
     }
 
     fn close(&mut self) -> Result<(), TemplateError> {
-        self.skip_blank();
-        if *self.peek() != Token::Close {
-            return self.refuse("\"}}\"");
+        self.skip_whitespace();
+        if *self.peek() != TemplateToken::Close {
+            return self.expected("\"}}\"");
         }
         self.next();
         Ok(())
     }
 
-    fn deeper<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T, TemplateError>) -> Result<T, TemplateError> {
-        too_deep(self.depth, self.place())?;
+    fn nested<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T, TemplateError>) -> Result<T, TemplateError> {
+        check_depth(self.depth, self.position())?;
         self.depth += 1;
         let found = read(self);
         self.depth -= 1;
@@ -205,33 +205,33 @@ impl Parser {
     }
 
     /// Parses nodes up to `end`, `else` or the end of the template. Also returns the terminator and its position.
-    fn nodes(&mut self) -> Result<(Vec<Node>, Stop, usize), TemplateError> {
+    fn nodes(&mut self) -> Result<(Vec<TemplateNode>, BlockTerminator, usize), TemplateError> {
         let mut nodes = Vec::new();
         loop {
             let (token, at) = self.next();
-            if let Token::Text(text) = token {
-                nodes.push(Node::Text { at, text });
+            if let TemplateToken::Text(text) = token {
+                nodes.push(TemplateNode::Text { at, text });
                 continue;
             }
-            if token == Token::End {
-                return Ok((nodes, Stop::Text, at));
+            if token == TemplateToken::End {
+                return Ok((nodes, BlockTerminator::EndOfInput, at));
             }
-            self.skip_blank();
-            let word = if let Token::Name(name) = self.peek() { name.clone() } else { String::new() };
+            self.skip_whitespace();
+            let word = if let TemplateToken::Name(name) = self.peek() { name.clone() } else { String::new() };
             match word.as_str() {
                 "end" => {
                     self.next();
                     self.close()?;
-                    return Ok((nodes, Stop::End, at));
+                    return Ok((nodes, BlockTerminator::End, at));
                 }
                 "else" => {
                     self.next();
-                    self.skip_blank();
-                    let again = *self.peek() != Token::Close;
-                    if !again {
+                    self.skip_whitespace();
+                    let has_condition = *self.peek() != TemplateToken::Close;
+                    if !has_condition {
                         self.next();
                     }
-                    return Ok((nodes, Stop::Else { again }, at));
+                    return Ok((nodes, BlockTerminator::Else { has_condition }, at));
                 }
                 word => nodes.push(self.action(word, at)?),
             }
@@ -239,29 +239,29 @@ impl Parser {
     }
 
     /// Parses an action, and the block that it opens, if any.
-    fn action(&mut self, word: &str, at: usize) -> Result<Node, TemplateError> {
+    fn action(&mut self, word: &str, at: usize) -> Result<TemplateNode, TemplateError> {
         match word {
-            "if" => self.choose("if"),
-            "with" => self.choose("with"),
+            "if" => self.conditional("if"),
+            "with" => self.conditional("with"),
             "range" => self.range(),
             "break" | "continue" => {
                 let word = if word == "break" { "break" } else { "continue" };
                 self.next();
                 self.close()?;
                 if self.loops == 0 {
-                    return Err(TemplateError { at, cause: Cause::Loop(word) });
+                    return Err(TemplateError { at, cause: TemplateErrorKind::Loop(word) });
                 }
-                Ok(if word == "break" { Node::Break } else { Node::Continue })
+                Ok(if word == "break" { TemplateNode::Break } else { TemplateNode::Continue })
             }
-            "define" => Err(TemplateError { at, cause: Cause::Unsupported("define") }),
-            "template" => Err(TemplateError { at, cause: Cause::Unsupported("template") }),
-            "block" => Err(TemplateError { at, cause: Cause::Unsupported("block") }),
+            "define" => Err(TemplateError { at, cause: TemplateErrorKind::Unsupported("define") }),
+            "template" => Err(TemplateError { at, cause: TemplateErrorKind::Unsupported("template") }),
+            "block" => Err(TemplateError { at, cause: TemplateErrorKind::Unsupported("block") }),
             _ => {
                 let (variable, expr) = self.assignment()?;
                 self.close()?;
                 Ok(match variable {
-                    Some(variable) => Node::Set(variable, expr),
-                    None => Node::Write(expr),
+                    Some(variable) => TemplateNode::Set(variable, expr),
+                    None => TemplateNode::Write(expr),
                 })
             }
         }
@@ -271,23 +271,23 @@ impl Parser {
     fn variable(&mut self, name: String, at: usize, declare: bool) -> Result<usize, TemplateError> {
         if declare {
             self.variables.push(name);
-            self.variables_most = self.variables_most.max(self.variables.len());
+            self.variables_max = self.variables_max.max(self.variables.len());
             return Ok(self.variables.len() - 1);
         }
         let found = self.variables.iter().rposition(|known| *known == name);
-        found.ok_or(TemplateError { at, cause: Cause::Variable(name) })
+        found.ok_or(TemplateError { at, cause: TemplateErrorKind::Variable(name) })
     }
 
     /// Returns the next four non-whitespace tokens, which is enough to recognize an assignment.
-    fn ahead(&self) -> Vec<(&Token, usize)> {
-        let words = self.tokens[self.at..].iter().enumerate().filter(|(_, (token, _))| *token != Token::Blank);
+    fn lookahead(&self) -> Vec<(&TemplateToken, usize)> {
+        let words = self.tokens[self.at..].iter().enumerate().filter(|(_, (token, _))| *token != TemplateToken::Whitespace);
         words.take(4).map(|(at, (token, _))| (token, self.at + at)).collect()
     }
 
     /// Parses a pipeline and the variable it is assigned to, if any.
-    fn assignment(&mut self) -> Result<(Option<usize>, Expr), TemplateError> {
-        let target = match self.ahead().as_slice() {
-            [(Token::Variable(name), at), (Token::Symbol(sign @ (":=" | "=")), sign_at), ..] => {
+    fn assignment(&mut self) -> Result<(Option<usize>, TemplateExpr), TemplateError> {
+        let target = match self.lookahead().as_slice() {
+            [(TemplateToken::Variable(name), at), (TemplateToken::Symbol(sign @ (":=" | "=")), sign_at), ..] => {
                 Some((name.clone(), self.tokens[*at].1, *sign == ":=", *sign_at))
             }
             _ => None,
@@ -298,14 +298,14 @@ impl Parser {
         Ok((Some(self.variable(name, at, declare)?), expr))
     }
 
-    fn choose(&mut self, word: &'static str) -> Result<Node, TemplateError> {
-        self.deeper(|parser| {
+    fn conditional(&mut self, word: &'static str) -> Result<TemplateNode, TemplateError> {
+        self.nested(|parser| {
             let scope = parser.variables.len();
             let mut arms = Vec::new();
             loop {
-                let known = matches!(parser.peek(), Token::Name(name) if name == word);
+                let known = matches!(parser.peek(), TemplateToken::Name(name) if name == word);
                 if !known {
-                    return parser.refuse("\"}}\", or the keyword that opened the block (if or with)");
+                    return parser.expected("\"}}\", or the keyword that opened the block (if or with)");
                 }
                 parser.next();
                 let (variable, test) = parser.assignment()?;
@@ -313,49 +313,49 @@ impl Parser {
                 let inner = parser.variables.len();
                 let (body, stop, at) = parser.nodes()?;
                 parser.variables.truncate(inner);
-                arms.push(Arm { test, variable, body });
+                arms.push(ConditionalArm { test, variable, body });
                 let otherwise = match stop {
-                    Stop::Else { again: true } => continue,
-                    Stop::Else { again: false } => parser.last(at)?,
-                    Stop::End => Vec::new(),
-                    Stop::Text => return Err(unexpected(at, "{{end}}", &Token::End)),
+                    BlockTerminator::Else { has_condition: true } => continue,
+                    BlockTerminator::Else { has_condition: false } => parser.else_block(at)?,
+                    BlockTerminator::End => Vec::new(),
+                    BlockTerminator::EndOfInput => return Err(unexpected(at, "{{end}}", &TemplateToken::End)),
                 };
                 parser.variables.truncate(scope);
-                return Ok(Node::Choose { changes_dot: word == "with", arms, otherwise });
+                return Ok(TemplateNode::Conditional { changes_dot: word == "with", arms, otherwise });
             }
         })
     }
 
     /// Parses the nodes between `{{else}}` and `{{end}}`.
-    fn last(&mut self, at: usize) -> Result<Vec<Node>, TemplateError> {
+    fn else_block(&mut self, at: usize) -> Result<Vec<TemplateNode>, TemplateError> {
         let scope = self.variables.len();
         let (nodes, stop, end) = self.nodes()?;
         self.variables.truncate(scope);
         match stop {
-            Stop::End => Ok(nodes),
-            Stop::Else { .. } => Err(unexpected(end, "{{end}}", &Token::Name("else".into()))),
-            Stop::Text => Err(unexpected(at.max(end), "{{end}}", &Token::End)),
+            BlockTerminator::End => Ok(nodes),
+            BlockTerminator::Else { .. } => Err(unexpected(end, "{{end}}", &TemplateToken::Name("else".into()))),
+            BlockTerminator::EndOfInput => Err(unexpected(at.max(end), "{{end}}", &TemplateToken::End)),
         }
     }
 
-    fn range(&mut self) -> Result<Node, TemplateError> {
-        self.deeper(|parser| {
+    fn range(&mut self) -> Result<TemplateNode, TemplateError> {
+        self.nested(|parser| {
             let scope = parser.variables.len();
             parser.next();
             let mut targets = Vec::new();
             let mut declare = false;
-            let words = parser.ahead();
+            let words = parser.lookahead();
             let start = match words.as_slice() {
-                [(Token::Variable(value), at), (Token::Symbol(sign @ (":=" | "=")), end), ..] => {
+                [(TemplateToken::Variable(value), at), (TemplateToken::Symbol(sign @ (":=" | "=")), end), ..] => {
                     targets.push((value.clone(), parser.tokens[*at].1));
                     declare = *sign == ":=";
                     end + 1
                 }
                 [
-                    (Token::Variable(key), at),
-                    (Token::Symbol(","), _),
-                    (Token::Variable(value), next),
-                    (Token::Symbol(sign @ (":=" | "=")), end),
+                    (TemplateToken::Variable(key), at),
+                    (TemplateToken::Symbol(","), _),
+                    (TemplateToken::Variable(value), next),
+                    (TemplateToken::Symbol(sign @ (":=" | "=")), end),
                 ] => {
                     targets.push((key.clone(), parser.tokens[*at].1));
                     targets.push((value.clone(), parser.tokens[*next].1));
@@ -367,31 +367,31 @@ impl Parser {
             parser.at = start;
             let of = parser.pipeline()?;
             parser.close()?;
-            let mut places = Vec::new();
+            let mut slots = Vec::new();
             for (name, at) in targets {
-                places.push(parser.variable(name, at, declare)?);
+                slots.push(parser.variable(name, at, declare)?);
             }
-            let value = places.pop();
+            let value = slots.pop();
             parser.loops += 1;
             let inner = parser.variables.len();
             let (body, stop, at) = parser.nodes()?;
             parser.variables.truncate(inner);
             parser.loops -= 1;
             let otherwise = match stop {
-                Stop::End => Vec::new(),
-                Stop::Else { again: false } => parser.last(at)?,
-                Stop::Else { again: true } => return parser.refuse("\"}}\""),
-                Stop::Text => return Err(unexpected(at, "{{end}}", &Token::End)),
+                BlockTerminator::End => Vec::new(),
+                BlockTerminator::Else { has_condition: false } => parser.else_block(at)?,
+                BlockTerminator::Else { has_condition: true } => return parser.expected("\"}}\""),
+                BlockTerminator::EndOfInput => return Err(unexpected(at, "{{end}}", &TemplateToken::End)),
             };
             parser.variables.truncate(scope);
-            Ok(Node::Range { of, key: places.pop(), value, body, otherwise })
+            Ok(TemplateNode::Range { of, key: slots.pop(), value, body, otherwise })
         })
     }
 
     /// Parses commands separated by `|`. Each result is the last argument of the next command.
-    fn pipeline(&mut self) -> Result<Expr, TemplateError> {
+    fn pipeline(&mut self) -> Result<TemplateExpr, TemplateError> {
         let mut found = self.command(None)?;
-        while *self.peek() == Token::Symbol("|") {
+        while *self.peek() == TemplateToken::Symbol("|") {
             self.next();
             found = self.command(Some(found))?;
         }
@@ -399,10 +399,10 @@ impl Parser {
     }
 
     /// Parses one command, with `piped` as its last argument.
-    fn command(&mut self, piped: Option<Expr>) -> Result<Expr, TemplateError> {
-        self.skip_blank();
-        let at = self.place();
-        let name = if let Token::Name(name) = self.peek() { Some(name.clone()) } else { None };
+    fn command(&mut self, piped: Option<TemplateExpr>) -> Result<TemplateExpr, TemplateError> {
+        self.skip_whitespace();
+        let at = self.position();
+        let name = if let TemplateToken::Name(name) = self.peek() { Some(name.clone()) } else { None };
         let function = name.filter(|name| !matches!(name.as_str(), "true" | "false" | "nil"));
         let first = match function {
             Some(_) => {
@@ -413,13 +413,13 @@ impl Parser {
         };
         let mut args = Vec::new();
         loop {
-            let blank = *self.peek() == Token::Blank;
-            self.skip_blank();
-            if matches!(self.peek(), Token::Close | Token::Symbol("|" | ")")) {
+            let blank = *self.peek() == TemplateToken::Whitespace;
+            self.skip_whitespace();
+            if matches!(self.peek(), TemplateToken::Close | TemplateToken::Symbol("|" | ")")) {
                 break;
             }
             if !blank {
-                return self.refuse("whitespace, \"|\" or the end of the action");
+                return self.expected("whitespace, \"|\" or the end of the action");
             }
             args.push(self.operand()?);
         }
@@ -430,72 +430,72 @@ impl Parser {
             }
             (None, Some(first)) if args.is_empty() && piped.is_none() => Ok(first),
             (None, first) => {
-                let what = first.map_or("this", |first| first.kind.what());
-                Err(TemplateError { at, cause: Cause::NotFunction(what.to_owned()) })
+                let what = first.map_or("this", |first| first.kind.describe());
+                Err(TemplateError { at, cause: TemplateErrorKind::NotFunction(what.to_owned()) })
             }
         }
     }
 
     /// Parses a value and any field accesses that directly follow it.
-    fn operand(&mut self) -> Result<Expr, TemplateError> {
+    fn operand(&mut self) -> Result<TemplateExpr, TemplateError> {
         let (token, at) = self.next();
         let kind = match token.clone() {
-            Token::Dot => Kind::Dot,
-            Token::Field(name) => Kind::Field(Box::new(expr(at, Kind::Dot)?), name),
-            Token::Variable(name) => Kind::Variable(self.variable(name, at, false)?),
-            Token::Quoted(text) => Kind::Text(text),
-            Token::Int(number) => Kind::Int(number),
-            Token::Float(number) => Kind::Float(number),
-            Token::Name(name) => match name.as_str() {
-                "true" => Kind::Bool(true),
-                "false" => Kind::Bool(false),
-                "nil" => Kind::Nil,
+            TemplateToken::Dot => TemplateExprKind::Dot,
+            TemplateToken::Field(name) => TemplateExprKind::Field(Box::new(expr(at, TemplateExprKind::Dot)?), name),
+            TemplateToken::Variable(name) => TemplateExprKind::Variable(self.variable(name, at, false)?),
+            TemplateToken::Quoted(text) => TemplateExprKind::Text(text),
+            TemplateToken::Int(number) => TemplateExprKind::Int(number),
+            TemplateToken::Float(number) => TemplateExprKind::Float(number),
+            TemplateToken::Name(name) => match name.as_str() {
+                "true" => TemplateExprKind::Bool(true),
+                "false" => TemplateExprKind::Bool(false),
+                "nil" => TemplateExprKind::Nil,
                 name => self.call(name, at, Vec::new())?.kind,
             },
-            Token::Symbol("(") => {
-                let inner = self.deeper(Self::pipeline)?;
-                self.skip_blank();
-                if *self.peek() != Token::Symbol(")") {
-                    return self.refuse("\")\"");
+            TemplateToken::Symbol("(") => {
+                let inner = self.nested(Self::pipeline)?;
+                self.skip_whitespace();
+                if *self.peek() != TemplateToken::Symbol(")") {
+                    return self.expected("\")\"");
                 }
                 self.next();
                 inner.kind
             }
-            Token::Text(_) | Token::Open | Token::Close | Token::Blank | Token::Symbol(_) | Token::End => {
+            TemplateToken::Text(_) | TemplateToken::Open | TemplateToken::Close | TemplateToken::Whitespace | TemplateToken::Symbol(_) | TemplateToken::End => {
                 return Err(unexpected(at, "a value", &token));
             }
         };
         let mut found = expr(at, kind)?;
-        while let Token::Field(name) = self.peek() {
+        while let TemplateToken::Field(name) = self.peek() {
             let name = name.clone();
             let (_, at) = self.next();
-            found = expr(at, Kind::Field(Box::new(found), name))?;
+            found = expr(at, TemplateExprKind::Field(Box::new(found), name))?;
         }
         Ok(found)
     }
 
-    fn call(&mut self, name: &str, at: usize, args: Vec<Expr>) -> Result<Expr, TemplateError> {
-        let fits = |name: &'static str, least: usize, most: usize, wanted: String| {
+    fn call(&mut self, name: &str, at: usize, args: Vec<TemplateExpr>) -> Result<TemplateExpr, TemplateError> {
+        let fits = |name: &'static str, least: usize, most: usize, expected: String| {
             let found = args.len();
-            let cause = Cause::Arguments { name, wanted, found };
+            let cause = TemplateErrorKind::Arguments { name, expected, found };
             if (least..=most).contains(&found) { Ok(()) } else { Err(TemplateError { at, cause }) }
         };
         let kind = match name {
             "__line__" => {
                 fits("__line__", 0, 0, "0".into())?;
-                Kind::Line
+                TemplateExprKind::Line
             }
             "__timestamp__" => {
                 fits("__timestamp__", 0, 0, "0".into())?;
-                Kind::Timestamp
+                TemplateExprKind::Timestamp
             }
             "and" => {
                 fits("and", 1, usize::MAX, "at least 1".into())?;
-                Kind::And(args)
+                TemplateExprKind::And(args)
             }
             "or" => {
                 fits("or", 1, usize::MAX, "at least 1".into())?;
-                Kind::Or(args)
+                TemplateExprKind::Or(args)
             }
             "count" => {
                 fits("count", 2, 2, "2".into())?;
@@ -509,44 +509,44 @@ impl Parser {
                 fits("regexReplaceAllLiteral", 3, 3, "3".into())?;
                 self.regex("regexReplaceAllLiteral", RegexUse::ReplaceLiteral, args)?
             }
-            "now" => return Err(TemplateError { at, cause: Cause::Unsupported("now") }),
-            "call" => return Err(TemplateError { at, cause: Cause::Unsupported("call") }),
+            "now" => return Err(TemplateError { at, cause: TemplateErrorKind::Unsupported("now") }),
+            "call" => return Err(TemplateError { at, cause: TemplateErrorKind::Unsupported("call") }),
             name => {
-                let function = functions::named(name);
-                let function = function.ok_or_else(|| TemplateError { at, cause: Cause::Function(name.to_owned()) })?;
-                fits(function.name, function.least, function.most, function.wanted())?;
-                Kind::Call(function, args)
+                let function = functions::lookup(name);
+                let function = function.ok_or_else(|| TemplateError { at, cause: TemplateErrorKind::Function(name.to_owned()) })?;
+                fits(function.name, function.min_args, function.max_args, function.describe_arity())?;
+                TemplateExprKind::Call(function, args)
             }
         };
         expr(at, kind)
     }
 
     /// Parses a call to a regex function. The regex must be a string literal.
-    fn regex(&mut self, name: &'static str, usage: RegexUse, mut args: Vec<Expr>) -> Result<Kind, TemplateError> {
+    fn regex(&mut self, name: &'static str, usage: RegexUse, mut args: Vec<TemplateExpr>) -> Result<TemplateExprKind, TemplateError> {
         let first = args.remove(0);
-        let Kind::Text(text) = first.kind else {
-            return Err(TemplateError { at: first.at, cause: Cause::RegexElsewhere(name) });
+        let TemplateExprKind::Text(text) = first.kind else {
+            return Err(TemplateError { at: first.at, cause: TemplateErrorKind::RegexNotLiteral(name) });
         };
         self.regexes += 1;
         if self.regexes > QUERY_REGEXES_MAX {
-            let cause = Cause::TooMany { what: "regular expressions", max: QUERY_REGEXES_MAX };
+            let cause = TemplateErrorKind::TooMany { what: "regular expressions", max: QUERY_REGEXES_MAX };
             return Err(TemplateError { at: first.at, cause });
         }
-        let regex = pattern::line_regex(&text).map_err(|error| {
+        let regex = filters::line_regex(&text).map_err(|error| {
             let why = if let QueryError::Parse { cause: ParseCause::Regex { why, .. }, .. } = &error {
                 why.clone()
             } else {
                 error.to_string()
             };
-            TemplateError { at: first.at, cause: Cause::Regex(why) }
+            TemplateError { at: first.at, cause: TemplateErrorKind::Regex(why) }
         })?;
-        Ok(Kind::Regex(usage, Box::new(regex), args))
+        Ok(TemplateExprKind::Regex(usage, Box::new(regex), args))
     }
 }
 
-impl Kind {
+impl TemplateExprKind {
     /// Describes a non-function value for an error message.
-    fn what(&self) -> &'static str {
+    fn describe(&self) -> &'static str {
         match self {
             Self::Nil => "nil",
             Self::Bool(_) => "a bool",

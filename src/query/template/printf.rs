@@ -1,72 +1,72 @@
 //! `print`, `println` and `printf`, compatible with Go's `fmt`. As in Go, a value that does not fit its verb produces an inline error such
 //! as `%!d(string=x)`.
 
-use super::error::Cause;
-use super::functions::Call;
+use super::error::TemplateErrorKind;
+use super::functions::FunctionCall;
 use super::number;
-use super::value::{Output, Value};
+use super::value::{TemplateOutput, TemplateValue};
 
 /// `print`, which adds a space between two values if neither is a string.
-pub(super) fn print<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    let mut out = Output::default();
+pub(super) fn print<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    let mut out = TemplateOutput::default();
     for (at, value) in call.args.iter().enumerate() {
-        let texts = |at: usize| matches!(call.args[at], Value::Text(_));
+        let texts = |at: usize| matches!(call.args[at], TemplateValue::Text(_));
         if at > 0 && !texts(at - 1) && !texts(at) {
             out.push(" ")?;
         }
-        value.write_inner(&mut out)?;
+        value.write_default(&mut out)?;
     }
-    Ok(Value::text(out.0))
+    Ok(TemplateValue::text(out.0))
 }
 
 /// `println`, which separates all values with spaces and appends a newline.
-pub(super) fn println<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    let mut out = Output::default();
+pub(super) fn println<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    let mut out = TemplateOutput::default();
     for (at, value) in call.args.iter().enumerate() {
         out.push(if at > 0 { " " } else { "" })?;
-        value.write_inner(&mut out)?;
+        value.write_default(&mut out)?;
     }
     out.push("\n")?;
-    Ok(Value::text(out.0))
+    Ok(TemplateValue::text(out.0))
 }
 
 /// The flags, width and precision between `%` and the verb.
 #[derive(Clone, Copy, Default)]
-struct Flags {
+struct FormatFlags {
     minus: bool,
     plus: bool,
     sharp: bool,
-    blank: bool,
+    space: bool,
     zero: bool,
     width: Option<usize>,
     precision: Option<usize>,
 }
 
 struct Printer<'c, 'r> {
-    values: &'c [Value<'r>],
+    values: &'c [TemplateValue<'r>],
     next: usize,
     /// Whether the format uses explicit argument indexes. If so, unused arguments are not reported.
-    chosen: bool,
-    out: Output,
+    has_explicit_index: bool,
+    out: TemplateOutput,
 }
 
 /// `printf format values..`
-pub(super) fn printf<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    let mut printer = Printer { values: &call.args[1..], next: 0, chosen: false, out: Output::default() };
+pub(super) fn printf<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    let mut printer = Printer { values: &call.args[1..], next: 0, has_explicit_index: false, out: TemplateOutput::default() };
     let mut rest = call.text(0)?;
     while let Some(start) = rest.find('%') {
         printer.out.push(&rest[..start])?;
         rest = printer.verb(&rest[start + 1..])?;
     }
     printer.out.push(rest)?;
-    printer.left_over()?;
-    Ok(Value::text(printer.out.0))
+    printer.write_extra_args()?;
+    Ok(TemplateValue::text(printer.out.0))
 }
 
 impl<'c, 'r> Printer<'c, 'r> {
-    fn left_over(&mut self) -> Result<(), Cause> {
+    fn write_extra_args(&mut self) -> Result<(), TemplateErrorKind> {
         let left = self.values.get(self.next..).unwrap_or_default();
-        if self.chosen || left.is_empty() {
+        if self.has_explicit_index || left.is_empty() {
             return Ok(());
         }
         self.out.push("%!(EXTRA ")?;
@@ -78,28 +78,28 @@ impl<'c, 'r> Printer<'c, 'r> {
     }
 
     /// Writes a value with its type, for an inline error.
-    fn typed(&mut self, value: &Value<'_>) -> Result<(), Cause> {
-        if *value != Value::Nil {
+    fn typed(&mut self, value: &TemplateValue<'_>) -> Result<(), TemplateErrorKind> {
+        if *value != TemplateValue::Nil {
             self.out.push(value.kind())?;
             self.out.push("=")?;
         }
-        value.write_inner(&mut self.out)
+        value.write_default(&mut self.out)
     }
 
-    fn take(&mut self) -> Option<&'c Value<'r>> {
+    fn take(&mut self) -> Option<&'c TemplateValue<'r>> {
         let value = self.values.get(self.next)?;
         self.next += 1;
         Some(value)
     }
 
     /// Parses an optional argument index such as `[3]`. Returns the remainder and whether the index is valid.
-    fn choose<'t>(&mut self, text: &'t str) -> (&'t str, bool) {
+    fn argument_index<'t>(&mut self, text: &'t str) -> (&'t str, bool) {
         let Some((inner, after)) = text.strip_prefix('[').and_then(|text| text.split_once(']')) else {
             return (text, true);
         };
-        self.chosen = true;
-        match inner.parse::<usize>().ok().filter(|place| (1..=self.values.len()).contains(place)) {
-            Some(place) => self.next = place - 1,
+        self.has_explicit_index = true;
+        match inner.parse::<usize>().ok().filter(|index| (1..=self.values.len()).contains(index)) {
+            Some(index) => self.next = index - 1,
             None => return (after, false),
         }
         (after, true)
@@ -109,7 +109,7 @@ impl<'c, 'r> Printer<'c, 'r> {
     fn count<'t>(&mut self, text: &'t str) -> (&'t str, Result<Option<i64>, ()>) {
         if let Some(after) = text.strip_prefix('*') {
             let count = match self.take() {
-                Some(Value::Int(count)) if count.unsigned_abs() <= 1_000_000 => Ok(Some(*count)),
+                Some(TemplateValue::Int(count)) if count.unsigned_abs() <= 1_000_000 => Ok(Some(*count)),
                 Some(_) | None => Err(()),
             };
             return (after, count);
@@ -120,19 +120,19 @@ impl<'c, 'r> Printer<'c, 'r> {
     }
 
     /// Formats one verb, starting after its `%`, and returns the remainder.
-    fn verb<'t>(&mut self, text: &'t str) -> Result<&'t str, Cause> {
-        let mut flags = Flags::default();
+    fn verb<'t>(&mut self, text: &'t str) -> Result<&'t str, TemplateErrorKind> {
+        let mut flags = FormatFlags::default();
         let length = text.find(|c: char| !matches!(c, '-' | '+' | '#' | ' ' | '0')).unwrap_or(text.len());
         for c in text[..length].chars() {
             match c {
                 '-' => flags.minus = true,
                 '+' => flags.plus = true,
                 '#' => flags.sharp = true,
-                ' ' => flags.blank = true,
+                ' ' => flags.space = true,
                 _ => flags.zero = true,
             }
         }
-        let (rest, mut known) = self.choose(&text[length..]);
+        let (rest, mut known) = self.argument_index(&text[length..]);
         let (mut rest, width) = self.count(rest);
         match width {
             Ok(width) => {
@@ -142,7 +142,7 @@ impl<'c, 'r> Printer<'c, 'r> {
             Err(()) => self.out.push("%!(BADWIDTH)")?,
         }
         if let Some(after) = rest.strip_prefix('.') {
-            let (after, more) = self.choose(after);
+            let (after, more) = self.argument_index(after);
             known &= more;
             let (after, precision) = self.count(after);
             match precision {
@@ -151,7 +151,7 @@ impl<'c, 'r> Printer<'c, 'r> {
             }
             rest = after;
         }
-        let (rest, more) = self.choose(rest);
+        let (rest, more) = self.argument_index(rest);
         let Some(verb) = rest.chars().next() else {
             self.out.push("%!(NOVERB)")?;
             return Ok(rest);
@@ -170,12 +170,12 @@ impl<'c, 'r> Printer<'c, 'r> {
         Ok(after)
     }
 
-    fn value(&mut self, verb: char, flags: Flags, value: &Value<'_>) -> Result<(), Cause> {
+    fn value(&mut self, verb: char, flags: FormatFlags, value: &TemplateValue<'_>) -> Result<(), TemplateErrorKind> {
         match (value, verb) {
             (_, 'T') => self.pad(value.kind(), flags),
-            (Value::Bool(on), 't' | 'v') => self.pad(if *on { "true" } else { "false" }, flags),
-            (Value::Int(number), 'v' | 'd' | 'b' | 'o' | 'O' | 'x' | 'X') => self.int(verb, flags, *number),
-            (Value::Int(number), 'c' | 'q' | 'U') => {
+            (TemplateValue::Bool(on), 't' | 'v') => self.pad(if *on { "true" } else { "false" }, flags),
+            (TemplateValue::Int(number), 'v' | 'd' | 'b' | 'o' | 'O' | 'x' | 'X') => self.int(verb, flags, *number),
+            (TemplateValue::Int(number), 'c' | 'q' | 'U') => {
                 let c = u32::try_from(*number).ok().and_then(char::from_u32).unwrap_or(char::REPLACEMENT_CHARACTER);
                 let text = match verb {
                     'c' => c.to_string(),
@@ -184,11 +184,11 @@ impl<'c, 'r> Printer<'c, 'r> {
                 };
                 self.pad(&text, flags)
             }
-            (Value::Float(number), 'v' | 'g' | 'G' | 'e' | 'E' | 'f' | 'F') => self.float(verb, flags, *number),
-            (Value::Text(text), 's' | 'v' | 'q' | 'x' | 'X') => self.text(verb, flags, text),
-            (Value::Time(_) | Value::List(_) | Value::Map(_) | Value::Labels, 's' | 'v') | (Value::Nil, 'v') => {
-                let mut inner = Output::default();
-                value.write_inner(&mut inner)?;
+            (TemplateValue::Float(number), 'v' | 'g' | 'G' | 'e' | 'E' | 'f' | 'F') => self.float(verb, flags, *number),
+            (TemplateValue::Text(text), 's' | 'v' | 'q' | 'x' | 'X') => self.text(verb, flags, text),
+            (TemplateValue::Time(_) | TemplateValue::List(_) | TemplateValue::Map(_) | TemplateValue::Labels, 's' | 'v') | (TemplateValue::Nil, 'v') => {
+                let mut inner = TemplateOutput::default();
+                value.write_default(&mut inner)?;
                 self.pad(&inner.0, flags)
             }
             _ => {
@@ -199,7 +199,7 @@ impl<'c, 'r> Printer<'c, 'r> {
         }
     }
 
-    fn pad(&mut self, text: &str, flags: Flags) -> Result<(), Cause> {
+    fn pad(&mut self, text: &str, flags: FormatFlags) -> Result<(), TemplateErrorKind> {
         let blanks = flags.width.unwrap_or(0).saturating_sub(text.chars().count());
         if flags.minus {
             self.out.push(text)?;
@@ -210,22 +210,22 @@ impl<'c, 'r> Printer<'c, 'r> {
     }
 
     /// Writes a number. Zero padding goes between the sign and the digits.
-    fn number(&mut self, negative: bool, digits: &str, flags: Flags, zeros: bool) -> Result<(), Cause> {
-        let sign = match (negative, flags.plus, flags.blank) {
+    fn number(&mut self, negative: bool, digits: &str, flags: FormatFlags, zeros: bool) -> Result<(), TemplateErrorKind> {
+        let sign = match (negative, flags.plus, flags.space) {
             (true, _, _) => "-",
             (false, true, _) => "+",
             (false, false, true) => " ",
             (false, false, false) => "",
         };
         if !(zeros && flags.zero && !flags.minus) {
-            return self.pad(&format!("{sign}{digits}"), Flags { zero: false, ..flags });
+            return self.pad(&format!("{sign}{digits}"), FormatFlags { zero: false, ..flags });
         }
         self.out.push(sign)?;
         self.out.push_times("0", flags.width.unwrap_or(0).saturating_sub(sign.len() + digits.len()))?;
         self.out.push(digits)
     }
 
-    fn int(&mut self, verb: char, flags: Flags, number: i64) -> Result<(), Cause> {
+    fn int(&mut self, verb: char, flags: FormatFlags, number: i64) -> Result<(), TemplateErrorKind> {
         let size = number.unsigned_abs();
         let (prefix, digits) = match verb {
             'b' => (if flags.sharp { "0b" } else { "" }, format!("{size:b}")),
@@ -237,12 +237,12 @@ impl<'c, 'r> Printer<'c, 'r> {
         };
         let digits = if flags.precision == Some(0) && size == 0 { String::new() } else { digits };
         let zeros = flags.precision.unwrap_or(0).saturating_sub(digits.len());
-        self.out.reserve(zeros)?;
+        self.out.check_capacity(zeros)?;
         let digits = format!("{prefix}{}{digits}", "0".repeat(zeros));
         self.number(number < 0, &digits, flags, flags.precision.is_none())
     }
 
-    fn float(&mut self, verb: char, flags: Flags, number: f64) -> Result<(), Cause> {
+    fn float(&mut self, verb: char, flags: FormatFlags, number: f64) -> Result<(), TemplateErrorKind> {
         // An f64 has at most 1074 decimal places.
         let precision = flags.precision.map(|precision| precision.min(1_100));
         let size = number.abs();
@@ -252,7 +252,7 @@ impl<'c, 'r> Printer<'c, 'r> {
             _ => number::general(size, precision),
         };
         let text = if verb.is_ascii_uppercase() && number.is_finite() { text.to_uppercase() } else { text };
-        let flags = Flags { plus: flags.plus && !number.is_nan(), ..flags };
+        let flags = FormatFlags { plus: flags.plus && !number.is_nan(), ..flags };
         self.number(
             number.is_sign_negative() && !number.is_nan(),
             text.trim_start_matches('+'),
@@ -261,16 +261,16 @@ impl<'c, 'r> Printer<'c, 'r> {
         )
     }
 
-    fn text(&mut self, verb: char, flags: Flags, text: &str) -> Result<(), Cause> {
+    fn text(&mut self, verb: char, flags: FormatFlags, text: &str) -> Result<(), TemplateErrorKind> {
         let end =
             flags.precision.and_then(|precision| text.char_indices().nth(precision)).map_or(text.len(), |(at, _)| at);
         let text = &text[..end];
         match verb {
             'q' => self.pad(&quoted(text, '"'), flags),
             'x' | 'X' => {
-                let mut hex = Output::default();
+                let mut hex = TemplateOutput::default();
                 for (at, byte) in text.bytes().enumerate() {
-                    hex.push(if at > 0 && flags.blank { " " } else { "" })?;
+                    hex.push(if at > 0 && flags.space { " " } else { "" })?;
                     let digits = if verb == 'x' { format!("{byte:02x}") } else { format!("{byte:02X}") };
                     hex.push(&digits)?;
                 }

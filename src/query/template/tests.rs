@@ -3,7 +3,7 @@
 use millpond_base::limits::{TEMPLATE_BYTES_MAX, TEMPLATE_DEPTH_MAX};
 use proptest::prelude::*;
 
-use super::{Cause, Context, Template, TemplateError};
+use super::{TemplateErrorKind, TemplateContext, Template, TemplateError};
 
 const LABELS: [(&str, &str); 16] = [
     ("a", "1"),
@@ -26,19 +26,19 @@ const LABELS: [(&str, &str); 16] = [
 
 fn rendered(template: &str) -> Result<String, TemplateError> {
     let lookup = |name: &str| LABELS.iter().find(|(label, _)| *label == name).map(|(_, value)| *value);
-    let context = Context { line: "The LINE", timestamp: 1_700_000_000_123_456_789, lookup: &lookup };
+    let context = TemplateContext { line: "The LINE", timestamp: 1_700_000_000_123_456_789, lookup: &lookup };
     Template::new(template)?.render(&context)
 }
 
 #[track_caller]
-fn agree(table: &[(&str, &str)]) {
+fn assert_renders(table: &[(&str, &str)]) {
     for (template, want) in table {
         assert_eq!(rendered(template).as_deref(), Ok(*want), "{template}");
     }
 }
 
 #[track_caller]
-fn refused(table: &[(&str, &str)]) {
+fn assert_errors(table: &[(&str, &str)]) {
     for (template, want) in table {
         let error = rendered(template).unwrap_err().to_string();
         assert!(error.contains(want), "{template}: {error}");
@@ -47,7 +47,7 @@ fn refused(table: &[(&str, &str)]) {
 
 #[test]
 fn renders_labels_line_and_timestamp() {
-    agree(&[
+    assert_renders(&[
         ("", ""),
         ("plain }} text", "plain }} text"),
         ("{{.status}} {{ .request_method }}", "200 GET"),
@@ -66,7 +66,7 @@ fn renders_labels_line_and_timestamp() {
 
 #[test]
 fn trims_whitespace_and_removes_comments() {
-    agree(&[
+    assert_renders(&[
         ("a {{- 1 -}} b", "a1b"),
         ("a \n\t{{- \"x\" }} b", "ax b"),
         ("a{{/* a comment }} */}}b", "ab"),
@@ -79,7 +79,7 @@ fn trims_whitespace_and_removes_comments() {
 
 #[test]
 fn conditionals_and_loops_work_as_in_go() {
-    agree(&[
+    assert_renders(&[
         ("{{ if and (contains \"he\" \"hello\") (contains \"llo\" \"hello\") }} yes {{end}}", " yes "),
         ("{{ if or (contains \"he\" \"hello\") (contains \"x\" \"hello\") }} yes {{end}}", " yes "),
         (
@@ -105,7 +105,7 @@ fn conditionals_and_loops_work_as_in_go() {
 
 #[test]
 fn string_functions_match_the_loki_docs() {
-    agree(&[
+    assert_renders(&[
         ("{{ alignLeft 5 \"hello world\"}}", "hello"),
         ("{{ alignLeft 5 \"hi\"}}|", "hi   |"),
         ("{{ alignRight 5 \"hello world\"}}", "world"),
@@ -142,7 +142,7 @@ fn string_functions_match_the_loki_docs() {
 
 #[test]
 fn logical_functions_match_the_loki_docs() {
-    agree(&[
+    assert_renders(&[
         ("{{ if contains \"ErrTimeout\" .err }} timeout {{end}}", " timeout "),
         ("{{ if eq \"ErrTimeout\" .err }} timeout {{end}}{{ if eq \"hello\" \"hello\" }} yes {{end}}", " yes "),
         (
@@ -160,7 +160,7 @@ fn logical_functions_match_the_loki_docs() {
 
 #[test]
 fn math_functions_match_the_loki_docs() {
-    agree(&[
+    assert_renders(&[
         ("{{ add 3 2 5 }}", "10"),
         ("{{ addf 3.5 2 5 }}", "10.5"),
         ("{{ addf 0.1 0.2 }}", "0.3"),
@@ -188,7 +188,7 @@ fn math_functions_match_the_loki_docs() {
 
 #[test]
 fn regex_functions_match_the_loki_docs() {
-    agree(&[
+    assert_renders(&[
         ("{{ count \"a|b\" \"abab\" }} {{ count \"o\" \"foo\" }}", "4 2"),
         ("{{ __line__ | count \"[A-Z]\"}}", "5"),
         ("{{ regexReplaceAll \"(a*)bc\" \"aabc bc x\" \"${1}a\" }}", "aaa a x"),
@@ -200,7 +200,7 @@ fn regex_functions_match_the_loki_docs() {
 
 #[test]
 fn time_functions_match_the_loki_docs() {
-    agree(&[
+    assert_renders(&[
         ("{{ date \"2006-01-02\" (unixToTime .from) }}", "2023-03-23"),
         ("{{ .foo | duration }} {{ duration_seconds .foo }}", "5400 5400"),
         ("{{ toDate \"2006-01-02\" \"2021-11-02\" }}", "2021-11-02 00:00:00 +0000 UTC"),
@@ -260,7 +260,7 @@ fn time_layouts_work_as_in_go() {
 
 #[test]
 fn printf_works_as_in_go() {
-    agree(&[
+    assert_renders(&[
         (r#"{{ printf "The IP address was %s" .remote_addr }}"#, "The IP address was 129.168.1.1"),
         (
             r#"{{ printf "%-10.10s" "/a/509965767/alternative"}}|{{printf "%-5.5s" .request_method}}|"#,
@@ -293,7 +293,7 @@ fn printf_works_as_in_go() {
 
 #[test]
 fn escaping_works_as_in_go() {
-    agree(&[
+    assert_renders(&[
         (r#"{{ html "<a href='x'>&" }}"#, "&lt;a href=&#39;x&#39;&gt;&amp;"),
         (r#"{{ js "it's <b>\n" }}"#, r"it\'s \u003Cb\u003E\u000A"),
         (r#"{{ urlquery "a b" }}"#, "a+b"),
@@ -302,7 +302,7 @@ fn escaping_works_as_in_go() {
 
 #[test]
 fn invalid_templates_are_rejected_with_a_position() {
-    refused(&[
+    assert_errors(&[
         ("{{ .a", "at byte 0 of the template: the action that starts here is not closed by }}"),
         ("x{{/* a", "comment"),
         (r#"{{ "a }}"#, "at byte 3 of the template: the string that starts here is not closed"),
@@ -340,7 +340,7 @@ fn invalid_templates_are_rejected_with_a_position() {
 
 #[test]
 fn invalid_function_arguments_are_rejected() {
-    refused(&[
+    assert_errors(&[
         ("{{ div 1 0 }}", "at byte 3 of the template: div: division by zero"),
         ("{{ mod 1 .empty }}", "mod: division by zero"),
         ("{{ divf 1 0 }}", "divf: division by zero"),
@@ -367,7 +367,7 @@ fn invalid_function_arguments_are_rejected() {
 
 #[test]
 fn output_and_work_are_limited() {
-    let long = Cause::TooLong { max: TEMPLATE_BYTES_MAX };
+    let long = TemplateErrorKind::TooLong { max: TEMPLATE_BYTES_MAX };
     for template in [
         r#"{{ repeat 262145 "a" }}"#,
         r#"{{ repeat 9223372036854775807 "ab" }}"#,
@@ -390,7 +390,7 @@ fn output_and_work_are_limited() {
         r#"{{ $a := repeat 262144 "a" }}{{ range 1000 }}{{ $b := lower $a }}{{ end }}"#,
         r#"{{ $a := repeat 262144 "a" }}{{ range 1000 }}{{ $b := count "x" $a }}{{ end }}"#,
     ] {
-        assert_eq!(rendered(template).unwrap_err().cause, Cause::TooMuchWork, "{template}");
+        assert_eq!(rendered(template).unwrap_err().cause, TemplateErrorKind::TooMuchWork, "{template}");
     }
 }
 
@@ -399,7 +399,7 @@ fn nesting_depth_and_regex_count_are_limited() {
     for (open, close) in [("{{ if true }}", "{{ end }}"), ("{{ range 1 }}", "{{ end }}")] {
         let nested = |depth: usize| format!("{}x{}", open.repeat(depth), close.repeat(depth));
         assert_eq!(rendered(&nested(TEMPLATE_DEPTH_MAX)).as_deref(), Ok("x"));
-        assert!(matches!(rendered(&nested(TEMPLATE_DEPTH_MAX + 1)).unwrap_err().cause, Cause::TooMany { .. }));
+        assert!(matches!(rendered(&nested(TEMPLATE_DEPTH_MAX + 1)).unwrap_err().cause, TemplateErrorKind::TooMany { .. }));
     }
     for deep in [
         format!("{{{{ {}1{} }}}}", "(".repeat(4_000), ")".repeat(4_000)),
@@ -411,11 +411,11 @@ fn nesting_depth_and_regex_count_are_limited() {
         assert!(rendered(&deep).is_err());
     }
     let counts = "{{ count \"a\" .a }}".repeat(17);
-    assert!(matches!(rendered(&counts).unwrap_err().cause, Cause::TooMany { .. }));
-    assert_eq!(Template::new("{{ count \"a\" .a }}{{ regexReplaceAll \"b\" .a .a }}").unwrap().regexes(), 2);
+    assert!(matches!(rendered(&counts).unwrap_err().cause, TemplateErrorKind::TooMany { .. }));
+    assert_eq!(Template::new("{{ count \"a\" .a }}{{ regexReplaceAll \"b\" .a .a }}").unwrap().regex_count(), 2);
 }
 
-const WORDS: [&str; 10] = [
+const FRAGMENTS: [&str; 10] = [
     "{{ if .a }}",
     "{{ else }}",
     "{{ end }}",
@@ -464,7 +464,7 @@ fn close_to_a_template() -> impl Strategy<Value = String> {
     let call = (prop::sample::select(names), prop::collection::vec(value, 0..4));
     let piece = prop_oneof![
         6 => call.prop_map(|(name, args)| format!("{{{{ {name} {} }}}}", args.join(" "))),
-        2 => prop::sample::select(WORDS.to_vec()).prop_map(str::to_owned),
+        2 => prop::sample::select(FRAGMENTS.to_vec()).prop_map(str::to_owned),
         1 => "[{}().|$a\"`'0-9 -]{0,8}",
     ];
     prop::collection::vec(piece, 0..5).prop_map(|pieces| pieces.concat())
@@ -488,7 +488,7 @@ proptest! {
         args in prop::collection::vec(prop::sample::select(ARGUMENTS.to_vec()), 3),
     ) {
         let function = &super::functions::FUNCTIONS[function];
-        for count in function.least..=function.most.min(3) {
+        for count in function.min_args..=function.max_args.min(3) {
             let template = format!("{{{{ {} {} }}}}", function.name, args[..count].join(" "));
             prop_assert!(Template::new(&template).is_ok(), "{}", template);
             let _ = rendered(&template);

@@ -7,27 +7,27 @@ use std::rc::Rc;
 
 use millpond_base::limits::{TEMPLATE_BYTES_MAX, TEMPLATE_WORK_MAX};
 
-use super::dates::Time;
-use super::error::Cause;
+use super::dates::TemplateTime;
+use super::error::TemplateErrorKind;
 use super::number;
 
 /// A template value.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Value<'a> {
+pub(super) enum TemplateValue<'a> {
     /// `nil`, JSON `null`, or a missing key of a JSON object.
     Nil,
     Bool(bool),
     Int(i64),
     Float(f64),
     Text(Cow<'a, str>),
-    Time(Time),
-    List(Rc<Vec<Value<'a>>>),
-    Map(Rc<BTreeMap<String, Value<'a>>>),
+    Time(TemplateTime),
+    List(Rc<Vec<TemplateValue<'a>>>),
+    Map(Rc<BTreeMap<String, TemplateValue<'a>>>),
     /// All labels of the record. This is the initial value of `.`.
     Labels,
 }
 
-impl<'a> Value<'a> {
+impl<'a> TemplateValue<'a> {
     pub(super) fn text(text: impl Into<Cow<'a, str>>) -> Self {
         Self::Text(text.into())
     }
@@ -62,22 +62,22 @@ impl<'a> Value<'a> {
     }
 
     /// Writes the value as an action does.
-    pub(super) fn write(&self, out: &mut Output) -> Result<(), Cause> {
+    pub(super) fn write(&self, out: &mut TemplateOutput) -> Result<(), TemplateErrorKind> {
         match self {
             Self::Nil => out.push("<no value>"),
-            Self::Labels => Err(Cause::Unsupported("writing all labels at once")),
+            Self::Labels => Err(TemplateErrorKind::Unsupported("writing all labels at once")),
             Self::Bool(_)
             | Self::Int(_)
             | Self::Float(_)
             | Self::Text(_)
             | Self::Time(_)
             | Self::List(_)
-            | Self::Map(_) => self.write_inner(out),
+            | Self::Map(_) => self.write_default(out),
         }
     }
 
     /// Writes the value like Go's `%v`.
-    pub(super) fn write_inner(&self, out: &mut Output) -> Result<(), Cause> {
+    pub(super) fn write_default(&self, out: &mut TemplateOutput) -> Result<(), TemplateErrorKind> {
         match self {
             Self::Nil => out.push("<nil>"),
             Self::Bool(value) => out.push(if *value { "true" } else { "false" }),
@@ -89,7 +89,7 @@ impl<'a> Value<'a> {
                 out.push("[")?;
                 for (at, value) in list.iter().enumerate() {
                     out.push(if at > 0 { " " } else { "" })?;
-                    value.write_inner(out)?;
+                    value.write_default(out)?;
                 }
                 out.push("]")
             }
@@ -99,7 +99,7 @@ impl<'a> Value<'a> {
                     out.push(if at > 0 { " " } else { "" })?;
                     out.push(key)?;
                     out.push(":")?;
-                    value.write_inner(out)?;
+                    value.write_default(out)?;
                 }
                 out.push("]")
             }
@@ -124,16 +124,16 @@ impl<'a> Value<'a> {
 }
 
 /// Parses a JSON document. serde_json limits its depth. All numbers become floats, as in Go.
-pub(super) fn from_json<'a>(text: &str) -> Option<Value<'a>> {
-    fn value<'a>(json: serde_json::Value) -> Value<'a> {
+pub(super) fn from_json<'a>(text: &str) -> Option<TemplateValue<'a>> {
+    fn value<'a>(json: serde_json::Value) -> TemplateValue<'a> {
         match json {
-            serde_json::Value::Null => Value::Nil,
-            serde_json::Value::Bool(value) => Value::Bool(value),
-            serde_json::Value::Number(number) => number.as_f64().map_or(Value::Nil, Value::Float),
-            serde_json::Value::String(text) => Value::text(text),
-            serde_json::Value::Array(list) => Value::List(Rc::new(list.into_iter().map(value).collect())),
+            serde_json::Value::Null => TemplateValue::Nil,
+            serde_json::Value::Bool(value) => TemplateValue::Bool(value),
+            serde_json::Value::Number(number) => number.as_f64().map_or(TemplateValue::Nil, TemplateValue::Float),
+            serde_json::Value::String(text) => TemplateValue::text(text),
+            serde_json::Value::Array(list) => TemplateValue::List(Rc::new(list.into_iter().map(value).collect())),
             serde_json::Value::Object(map) => {
-                Value::Map(Rc::new(map.into_iter().map(|(key, inner)| (key, value(inner))).collect()))
+                TemplateValue::Map(Rc::new(map.into_iter().map(|(key, inner)| (key, value(inner))).collect()))
             }
         }
     }
@@ -142,38 +142,38 @@ pub(super) fn from_json<'a>(text: &str) -> Option<Value<'a>> {
 
 /// A string buffer limited to `TEMPLATE_BYTES_MAX`.
 #[derive(Debug, Default)]
-pub(super) struct Output(pub(super) String);
+pub(super) struct TemplateOutput(pub(super) String);
 
-impl Output {
-    pub(super) fn push(&mut self, text: &str) -> Result<(), Cause> {
-        self.reserve(text.len())?;
+impl TemplateOutput {
+    pub(super) fn push(&mut self, text: &str) -> Result<(), TemplateErrorKind> {
+        self.check_capacity(text.len())?;
         self.0.push_str(text);
         Ok(())
     }
 
-    pub(super) fn push_times(&mut self, text: &str, times: usize) -> Result<(), Cause> {
-        self.reserve(text.len().saturating_mul(times))?;
+    pub(super) fn push_times(&mut self, text: &str, times: usize) -> Result<(), TemplateErrorKind> {
+        self.check_capacity(text.len().saturating_mul(times))?;
         (0..times).for_each(|_| self.0.push_str(text));
         Ok(())
     }
 
-    pub(super) fn push_display(&mut self, value: impl std::fmt::Display) -> Result<(), Cause> {
+    pub(super) fn push_display(&mut self, value: impl std::fmt::Display) -> Result<(), TemplateErrorKind> {
         write!(self.0, "{value}").expect("writing to a String cannot fail");
-        self.reserve(0)
+        self.check_capacity(0)
     }
 
     /// Checks that `more` additional bytes fit within the limit.
-    pub(super) fn reserve(&self, more: usize) -> Result<(), Cause> {
+    pub(super) fn check_capacity(&self, more: usize) -> Result<(), TemplateErrorKind> {
         let fits = self.0.len().saturating_add(more) <= TEMPLATE_BYTES_MAX;
-        if fits { Ok(()) } else { Err(Cause::TooLong { max: TEMPLATE_BYTES_MAX }) }
+        if fits { Ok(()) } else { Err(TemplateErrorKind::TooLong { max: TEMPLATE_BYTES_MAX }) }
     }
 }
 
 /// The remaining work allowance of one rendering. One unit is about one byte processed.
 #[derive(Debug)]
-pub(super) struct Work(usize);
+pub(super) struct WorkAllowance(usize);
 
-impl Work {
+impl WorkAllowance {
     /// The fixed cost of one evaluation step.
     pub(super) const STEP: usize = 64;
 
@@ -181,8 +181,8 @@ impl Work {
         Self(TEMPLATE_WORK_MAX)
     }
 
-    pub(super) fn spend(&mut self, units: usize) -> Result<(), Cause> {
-        self.0 = self.0.checked_sub(units).ok_or(Cause::TooMuchWork)?;
+    pub(super) fn spend(&mut self, units: usize) -> Result<(), TemplateErrorKind> {
+        self.0 = self.0.checked_sub(units).ok_or(TemplateErrorKind::TooMuchWork)?;
         Ok(())
     }
 }

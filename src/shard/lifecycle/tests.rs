@@ -72,8 +72,8 @@ impl Fixture {
             head_age_max: Duration::from_secs(60),
             idle_after: Duration::from_secs(10),
             idle_bytes_min: 100,
-            retention: Arc::new(retention::Policy { age: Some(Duration::from_secs(1_000)), ..Default::default() }),
-            compaction: merging::Policy::new(merging::Sizes { first: 32, full: 128, segments: 100 }, None, None),
+            retention: Arc::new(retention::RetentionPolicy { age: Some(Duration::from_secs(1_000)), ..Default::default() }),
+            compaction: compaction::CompactionPolicy::new(compaction::CompactionThresholds { first: 32, full: 128, segments: 100 }, None, None),
         };
         let progress = ReplicaProgress {
             is_leader: true,
@@ -161,7 +161,7 @@ fn completion(through: Index, trimmed: u64) -> Vec<Effect> {
     [register, trim(through.0, trimmed), [Effect::Resume, Effect::Publish]].concat()
 }
 
-fn failure(stage: SealStage, class: Class) -> Event {
+fn failure(stage: SealStage, class: ErrorClass) -> Event {
     Event::WriteFailed { through: THROUGH, stage, class, error: "cause".to_owned() }
 }
 
@@ -329,7 +329,7 @@ fn every_compaction_outcome_leads_to_the_snapshot() {
         assert_eq!(fixture.step(Event::Resumed), [Effect::Dispatch(Snapshot)]);
         fixture.step(Event::SnapshotWritten { through: THROUGH });
         assert_eq!(fixture.step(REQUEST), if backs_off { proposal(None) } else { vec![ACQUIRE] });
-        fixture.context.uptime = limits::MERGE_RETRY;
+        fixture.context.uptime = limits::COMPACTION_RETRY;
         assert_eq!(fixture.step(REQUEST), [ACQUIRE]);
     }
 }
@@ -341,10 +341,10 @@ fn a_result_for_another_stage_is_ignored() {
     for (stage, event) in [
         (Segment, compacted.clone()),
         (Compaction, written.clone()),
-        (Compaction, failure(Segment, Class::Fatal)),
+        (Compaction, failure(Segment, ErrorClass::Fatal)),
         (Snapshot, written),
         (Snapshot, compacted),
-        (Snapshot, failure(Segment, Class::Fatal)),
+        (Snapshot, failure(Segment, ErrorClass::Fatal)),
     ] {
         let mut fixture = Fixture::at(stage);
         assert_eq!(fixture.step(event), []);
@@ -383,11 +383,11 @@ fn a_retryable_failure_repeats_the_stage_and_any_other_stops_the_replica() {
     for stage in [Segment, Snapshot] {
         let (mut fixture, error) = (Fixture::at(stage), "cause".to_owned());
         let retry = Effect::RetryLater { through: THROUGH, delay: limits::SEAL_RETRY, error: error.clone() };
-        assert_eq!(fixture.step(failure(stage, Class::Retry)), [retry]);
+        assert_eq!(fixture.step(failure(stage, ErrorClass::Retry)), [retry]);
         assert_eq!(fixture.step(Event::Resumed), [], "the delay has not passed");
         assert_eq!(fixture.step(Event::RetryDue), [Effect::Resume]);
         assert_eq!(fixture.step(Event::Resumed), [Effect::Dispatch(stage)]);
-        assert_eq!(fixture.step(failure(stage, Class::Fatal)), [Effect::Stop { through: THROUGH, error }]);
+        assert_eq!(fixture.step(failure(stage, ErrorClass::Fatal)), [Effect::Stop { through: THROUGH, error }]);
     }
 }
 

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::copy::tests::{seal, write_snapshot};
+use crate::snapshot_transfer::tests::{seal, write_snapshot};
 use crate::lossy::LossyDisk;
 use crate::segment::SegmentWriter;
 
@@ -23,44 +23,44 @@ fn replica(seed: u64, flavour: u8) -> (LossyDisk, Vec<SegmentMeta>) {
 }
 
 fn path_of(meta: &SegmentMeta) -> String {
-    format!("{}/{}", folder(SHARD), meta.name())
+    format!("{}/{}", shard_dir(SHARD), meta.name())
 }
 
 /// Fetches a file from another replica and stores it as a replacement.
-fn bring(from: &LossyDisk, to: &LossyDisk, name: &str) -> Result<Measured, SnapshotError> {
-    let path = format!("{}/{name}", folder(SHARD));
+fn fetch_replacement(from: &LossyDisk, to: &LossyDisk, name: &str) -> Result<FileChecksum, SnapshotError> {
+    let path = format!("{}/{name}", shard_dir(SHARD));
     let len = usize::try_from(from.file_bytes(&path).unwrap()).unwrap();
-    let bytes = copy::read_piece(from, &path, 0, len).unwrap().unwrap();
-    let (head, tail) = bytes.split_at(len / 3);
-    copy::append(to, SHARD, &copy_name(name), bytes.len() as u64, 0, head)?;
-    copy::append(to, SHARD, &copy_name(name), bytes.len() as u64, head.len() as u64, tail)?;
-    Ok(copy::measure(from, SHARD, name).unwrap().unwrap())
+    let bytes = snapshot_transfer::read_chunk(from, &path, 0, len).unwrap().unwrap();
+    let (header, tail) = bytes.split_at(len / 3);
+    snapshot_transfer::append(to, SHARD, &replacement_name(name), bytes.len() as u64, 0, header)?;
+    snapshot_transfer::append(to, SHARD, &replacement_name(name), bytes.len() as u64, header.len() as u64, tail)?;
+    Ok(snapshot_transfer::checksum_file(from, SHARD, name).unwrap().unwrap())
 }
 
 /// Repairs one segment from a peer whose files are intact.
-fn mend(disk: &LossyDisk, peer: &LossyDisk, theirs: &SegmentMeta) -> Result<(), RepairError> {
-    match assess(disk, SHARD, (theirs.from, theirs.to))? {
-        Assessment::Unnamed => panic!("the snapshot references the segment"),
-        Assessment::Whole(_) => Ok(()),
-        Assessment::Other(segment) => name_as_it_is(disk, SHARD, segment.meta()),
-        Assessment::Damaged(..) => {
-            bring(peer, disk, &theirs.name())?;
+fn repair_segment(disk: &LossyDisk, peer: &LossyDisk, theirs: &SegmentMeta) -> Result<(), RepairError> {
+    match check_segment(disk, SHARD, (theirs.from, theirs.to))? {
+        SegmentHealth::Unreferenced => panic!("the snapshot references the segment"),
+        SegmentHealth::Intact(_) => Ok(()),
+        SegmentHealth::Reencoded(segment) => update_snapshot_entry(disk, SHARD, segment.meta()),
+        SegmentHealth::Damaged(..) => {
+            fetch_replacement(peer, disk, &theirs.name())?;
             match install_segments(disk, SHARD, std::slice::from_ref(theirs))? {
-                Mended::Done(segments) => Ok(segments[0].verify()?),
-                Mended::Unfit(why) => panic!("{why}"),
+                RepairOutcome::Done(segments) => Ok(segments[0].verify()?),
+                RepairOutcome::Rejected(why) => panic!("{why}"),
             }
         }
     }
 }
 
 /// Scrubs a segment in chunks of `piece` bytes.
-fn read_through(disk: &LossyDisk, meta: &SegmentMeta, piece: usize) -> Result<(), Damage> {
-    let mut read = read(disk, SHARD, meta).unwrap();
+fn scrub(disk: &LossyDisk, meta: &SegmentMeta, piece: usize) -> Result<(), Damage> {
+    let mut read = start_scrub(disk, SHARD, meta).unwrap();
     loop {
         read = match read {
-            Read::More(reading) => reading.step(piece).unwrap(),
-            Read::Whole => return Ok(()),
-            Read::Damaged(damage) => return Err(damage),
+            ScrubStep::More(reading) => reading.step(piece).unwrap(),
+            ScrubStep::Intact => return Ok(()),
+            ScrubStep::Damaged(damage) => return Err(damage),
         }
     }
 }
@@ -73,39 +73,39 @@ fn contents(disk: &LossyDisk) -> Vec<bytes::Bytes> {
     let read = |meta: &SegmentMeta| {
         let segment = Segment::open(disk, SHARD, meta).unwrap();
         segment.verify().unwrap();
-        read_through(disk, meta, 700).unwrap();
+        scrub(disk, meta, 700).unwrap();
         segment.read(0).unwrap()
     };
     named.iter().map(read).collect()
 }
 
 #[derive(Clone, Debug)]
-enum Harm {
+enum Corruption {
     Flip(u64, u8),
     Cut(u64),
     Gone,
 }
 
-fn harm() -> impl Strategy<Value = Harm> {
+fn corruption() -> impl Strategy<Value = Corruption> {
     prop_oneof![
-        4 => (any::<u64>(), 0..8_u8).prop_map(|(at, bit)| Harm::Flip(at, bit)),
-        2 => any::<u64>().prop_map(Harm::Cut),
-        1 => Just(Harm::Gone),
+        4 => (any::<u64>(), 0..8_u8).prop_map(|(at, bit)| Corruption::Flip(at, bit)),
+        2 => any::<u64>().prop_map(Corruption::Cut),
+        1 => Just(Corruption::Gone),
     ]
 }
 
-fn inflict(disk: &LossyDisk, path: &str, harm: &Harm) {
+fn corrupt(disk: &LossyDisk, path: &str, corruption: &Corruption) {
     let len = disk.file_bytes(path).unwrap();
-    match harm {
-        Harm::Flip(at, bit) => assert!(disk.flip_bit(path, at % len, *bit)),
-        Harm::Cut(at) => {
+    match corruption {
+        Corruption::Flip(at, bit) => assert!(disk.flip_bit(path, at % len, *bit)),
+        Corruption::Cut(at) => {
             let file = disk.open(path, OpenMode::ReadWrite).unwrap();
             file.set_len(at % len).unwrap();
             file.sync().unwrap();
         }
-        Harm::Gone => {
+        Corruption::Gone => {
             disk.remove(path).unwrap();
-            disk.sync_folder(&folder(SHARD)).unwrap();
+            disk.sync_dir(&shard_dir(SHARD)).unwrap();
         }
     }
 }
@@ -115,12 +115,12 @@ fn intact_files_are_not_modified() {
     let (disk, segments) = replica(1, 1);
     let before = disk.operations();
     for meta in &segments {
-        assert_eq!(read_through(&disk, meta, 100), Ok(()));
-        assert!(matches!(assess(&disk, SHARD, (meta.from, meta.to)).unwrap(), Assessment::Whole(_)));
-        name_as_it_is(&disk, SHARD, meta).unwrap();
+        assert_eq!(scrub(&disk, meta, 100), Ok(()));
+        assert!(matches!(check_segment(&disk, SHARD, (meta.from, meta.to)).unwrap(), SegmentHealth::Intact(_)));
+        update_snapshot_entry(&disk, SHARD, meta).unwrap();
     }
-    assert_eq!(files(&disk, SHARD).unwrap().damaged, None);
-    assert!(matches!(assess(&disk, SHARD, (Offset(1), Offset(2))).unwrap(), Assessment::Unnamed));
+    assert_eq!(scrub_targets(&disk, SHARD).unwrap().damaged, None);
+    assert!(matches!(check_segment(&disk, SHARD, (Offset(1), Offset(2))).unwrap(), SegmentHealth::Unreferenced));
     assert_eq!(disk.operations(), before);
 }
 
@@ -128,7 +128,7 @@ fn intact_files_are_not_modified() {
 fn damage_is_reported_with_its_file_and_position() {
     let (disk, segments) = replica(1, 1);
     assert!(disk.flip_bit(&path_of(&segments[1]), 800, 3));
-    let damage = read_through(&disk, &segments[1], 100).unwrap_err();
+    let damage = scrub(&disk, &segments[1], 100).unwrap_err();
     assert_eq!((damage.file, damage.at), (path_of(&segments[1]), Some(16)), "the block starts after the header");
 }
 
@@ -137,12 +137,12 @@ fn a_differently_encoded_segment_is_accepted_and_only_the_snapshot_is_rewritten(
     let ((disk, ours), (_, theirs)) = (replica(1, 1), replica(2, 2));
     let other = seal(&disk, SHARD, 1, &content(1, 2));
     assert_eq!(other, theirs[1]);
-    let Opened::Readable(segment) = open(&disk, SHARD, &ours[1]).unwrap() else { panic!("the segment is intact") };
+    let OpenedSegment::Readable(segment) = open(&disk, SHARD, &ours[1]).unwrap() else { panic!("the segment is intact") };
     assert_eq!(segment.meta(), &theirs[1]);
-    let Assessment::Other(segment) = assess(&disk, SHARD, (ours[1].from, ours[1].to)).unwrap() else {
+    let SegmentHealth::Reencoded(segment) = check_segment(&disk, SHARD, (ours[1].from, ours[1].to)).unwrap() else {
         panic!("the segment is only encoded differently")
     };
-    name_as_it_is(&disk, SHARD, segment.meta()).unwrap();
+    update_snapshot_entry(&disk, SHARD, segment.meta()).unwrap();
     disk.crash();
     assert_eq!(contents(&disk), [content(0, 1), content(1, 2), content(2, 1)]);
 }
@@ -150,22 +150,22 @@ fn a_differently_encoded_segment_is_accepted_and_only_the_snapshot_is_rewritten(
 #[test]
 fn a_mismatched_replacement_is_not_installed() {
     let ((disk, ours), (peer, theirs)) = (replica(1, 1), replica(2, 2));
-    inflict(&disk, &path_of(&ours[1]), &Harm::Gone);
+    corrupt(&disk, &path_of(&ours[1]), &Corruption::Gone);
     let mut strange = theirs[1];
     strange.digest += 1;
     let unnamed = SegmentMeta { to: Offset(18), ..theirs[1] };
     let longer = SegmentMeta { bytes: theirs[1].bytes + 1, ..theirs[1] };
     for meta in [strange, unnamed, longer] {
-        bring(&peer, &disk, &theirs[1].name()).unwrap();
-        assert!(matches!(install_segments(&disk, SHARD, &[meta]).unwrap(), Mended::Unfit(_)));
-        assert!(matches!(open(&disk, SHARD, &ours[1]).unwrap(), Opened::Lost(lost, _) if lost.is_lost()));
-        discard(&disk, SHARD).unwrap();
-        assert_eq!(disk.paths(PART), Vec::<String>::new());
+        fetch_replacement(&peer, &disk, &theirs[1].name()).unwrap();
+        assert!(matches!(install_segments(&disk, SHARD, &[meta]).unwrap(), RepairOutcome::Rejected(_)));
+        assert!(matches!(open(&disk, SHARD, &ours[1]).unwrap(), OpenedSegment::Lost(lost, _) if lost.is_lost()));
+        remove_replacements(&disk, SHARD).unwrap();
+        assert_eq!(disk.paths(PART_SUFFIX), Vec::<String>::new());
     }
-    bring(&peer, &disk, &theirs[1].name()).unwrap();
-    assert!(disk.flip_bit(&format!("{}{COPY}{PART}", path_of(&ours[1])), 9, 1));
-    assert!(matches!(install_segments(&disk, SHARD, &theirs[1..2]).unwrap(), Mended::Unfit(_)));
-    mend(&disk, &peer, &theirs[1]).unwrap();
+    fetch_replacement(&peer, &disk, &theirs[1].name()).unwrap();
+    assert!(disk.flip_bit(&format!("{}{COPY}{PART_SUFFIX}", path_of(&ours[1])), 9, 1));
+    assert!(matches!(install_segments(&disk, SHARD, &theirs[1..2]).unwrap(), RepairOutcome::Rejected(_)));
+    repair_segment(&disk, &peer, &theirs[1]).unwrap();
     assert_eq!(contents(&disk)[1], content(1, 2));
 }
 
@@ -182,20 +182,20 @@ fn segments_that_a_peer_compacted_differently_are_replaced_by_its_files() {
     assert_eq!(merged, SegmentMeta { bytes: merged.bytes, hash: merged.hash, ..all });
     write_snapshot(&coarse, SHARD, INDEX, &[merged]);
     for (disk, peer, theirs) in [(&fine, &coarse, vec![merged]), (&coarse, &fine, segments)] {
-        let own = files(disk, SHARD).unwrap().segments;
-        inflict(disk, &path_of(own.last().unwrap()), &Harm::Flip(50, 1));
+        let own = scrub_targets(disk, SHARD).unwrap().segments;
+        corrupt(disk, &path_of(own.last().unwrap()), &Corruption::Flip(50, 1));
         for meta in &theirs {
-            bring(peer, disk, &meta.name()).unwrap();
+            fetch_replacement(peer, disk, &meta.name()).unwrap();
         }
-        let Mended::Done(found) = install_segments(disk, SHARD, &theirs).unwrap() else {
+        let RepairOutcome::Done(found) = install_segments(disk, SHARD, &theirs).unwrap() else {
             panic!("the replacement matches")
         };
         assert!(found.iter().map(|segment| *segment.meta()).eq(theirs.iter().copied()));
         disk.crash();
-        assert_eq!(files(disk, SHARD).unwrap().segments, theirs);
-        theirs.iter().for_each(|meta| assert_eq!(read_through(disk, meta, 700), Ok(())));
+        assert_eq!(scrub_targets(disk, SHARD).unwrap().segments, theirs);
+        theirs.iter().for_each(|meta| assert_eq!(scrub(disk, meta, 700), Ok(())));
         write_snapshot(disk, SHARD, INDEX, &own);
-        inflict(disk, &path_of(own.last().unwrap()), &Harm::Flip(50, 1));
+        corrupt(disk, &path_of(own.last().unwrap()), &Corruption::Flip(50, 1));
     }
 }
 
@@ -203,14 +203,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn damage_is_found_by_a_scrub_and_never_served_after_startup(harm in harm(), piece in 1..3_000_usize) {
+    fn damage_is_found_by_a_scrub_and_never_served_after_startup(corruption in corruption(), piece in 1..3_000_usize) {
         let (disk, segments) = replica(1, 1);
-        inflict(&disk, &path_of(&segments[2]), &harm);
-        prop_assert!(read_through(&disk, &segments[2], piece).is_err());
-        let assessment = assess(&disk, SHARD, (segments[2].from, segments[2].to)).unwrap();
-        prop_assert!(matches!(assessment, Assessment::Damaged(meta, _) if meta == segments[2]));
+        corrupt(&disk, &path_of(&segments[2]), &corruption);
+        prop_assert!(scrub(&disk, &segments[2], piece).is_err());
+        let assessment = check_segment(&disk, SHARD, (segments[2].from, segments[2].to)).unwrap();
+        prop_assert!(matches!(assessment, SegmentHealth::Damaged(meta, _) if meta == segments[2]));
         // A segment that opens returns the right bytes or an error.
-        if let Opened::Readable(segment) = open(&disk, SHARD, &segments[2]).unwrap() {
+        if let OpenedSegment::Readable(segment) = open(&disk, SHARD, &segments[2]).unwrap() {
             prop_assert!(segment.read(0).map_or(true, |bytes| bytes == content(2, 1)));
         }
     }
@@ -219,30 +219,30 @@ proptest! {
     fn a_crash_during_segment_repair_loses_nothing_and_the_repair_can_be_repeated(
         seed in any::<u64>(),
         after in 0_u64..80,
-        harm in harm(),
+        corruption in corruption(),
         flavour in 1..3_u8,
         again in 0_u64..40,
     ) {
         let ((disk, ours), (peer, theirs)) = (replica(seed, 1), replica(7, flavour));
-        inflict(&disk, &path_of(&ours[1]), &harm);
+        corrupt(&disk, &path_of(&ours[1]), &corruption);
         for after in [after, again] {
             disk.power_off_after(after);
-            let mended = mend(&disk, &peer, &theirs[1]);
+            let repaired = repair_segment(&disk, &peer, &theirs[1]);
             disk.crash();
             let latest = snapshot::latest(&disk, SHARD).unwrap();
             prop_assert!(latest.damaged.is_empty());
             let named = latest.newest.unwrap().snapshot.segments;
             prop_assert!(named[1] == ours[1] || named[1] == theirs[1]);
-            let found = assess(&disk, SHARD, (ours[1].from, ours[1].to)).unwrap();
-            prop_assert!(mended.is_err() || matches!(found, Assessment::Whole(_)));
+            let found = check_segment(&disk, SHARD, (ours[1].from, ours[1].to)).unwrap();
+            prop_assert!(repaired.is_err() || matches!(found, SegmentHealth::Intact(_)));
             // A replica that starts from this state reads the right records or gets an error.
-            if let Opened::Readable(segment) = open(&disk, SHARD, &named[1]).unwrap() {
+            if let OpenedSegment::Readable(segment) = open(&disk, SHARD, &named[1]).unwrap() {
                 let good = [content(1, 1), content(1, flavour)];
                 prop_assert!(segment.read(0).map_or(true, |bytes| good.contains(&bytes.to_vec())));
             }
         }
-        discard(&disk, SHARD).unwrap();
-        mend(&disk, &peer, &theirs[1]).unwrap();
+        remove_replacements(&disk, SHARD).unwrap();
+        repair_segment(&disk, &peer, &theirs[1]).unwrap();
         disk.crash();
         prop_assert_eq!(contents(&disk), [content(0, 1), content(1, flavour), content(2, 1)]);
     }
@@ -256,27 +256,27 @@ proptest! {
     ) {
         let ((disk, ours), (peer, theirs)) = (replica(seed, 1), replica(7, flavour));
         if gone {
-            inflict(&disk, &path_of(&ours[1]), &Harm::Gone);
+            corrupt(&disk, &path_of(&ours[1]), &Corruption::Gone);
         }
         let file = disk.open(&snapshot::path(SHARD, Index(INDEX)), OpenMode::ReadWrite).unwrap();
         file.write_at(0, &[&[0; 8_192]]).unwrap();
         file.sync().unwrap();
         let position = snapshot::read(&peer, SHARD, Index(INDEX)).unwrap().snapshot.position;
-        let replace = || -> Result<Mended<()>, RepairError> {
-            let fits = bring(&peer, &disk, &snapshot::name(Index(INDEX)))?;
+        let replace = || -> Result<RepairOutcome<()>, RepairError> {
+            let fits = fetch_replacement(&peer, &disk, &snapshot::name(Index(INDEX)))?;
             install_snapshot(&disk, SHARD, position, fits)
         };
         disk.power_off_after(after);
         let done = replace().is_ok();
         disk.crash();
-        let damaged = files(&disk, SHARD).unwrap().damaged;
+        let damaged = scrub_targets(&disk, SHARD).unwrap().damaged;
         prop_assert!(damaged.is_none() || !done);
         if damaged.is_some() {
-            prop_assert!(matches!(replace().unwrap(), Mended::Done(())));
+            prop_assert!(matches!(replace().unwrap(), RepairOutcome::Done(())));
         }
-        prop_assert_eq!(files(&disk, SHARD).unwrap().damaged, None);
+        prop_assert_eq!(scrub_targets(&disk, SHARD).unwrap().damaged, None);
         if gone {
-            mend(&disk, &peer, &theirs[1]).unwrap();
+            repair_segment(&disk, &peer, &theirs[1]).unwrap();
         }
         let second = if gone { flavour } else { 1 };
         prop_assert_eq!(contents(&disk), [content(0, 1), content(1, second), content(2, 1)]);

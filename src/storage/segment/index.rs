@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use millpond_base::limits::{BLOCK_INFLATED_BYTES_MAX, SEGMENT_INDEX_BYTES_MAX};
+use millpond_base::limits::{BLOCK_DECOMPRESSED_BYTES_MAX, SEGMENT_INDEX_BYTES_MAX};
 use millpond_base::record::{Stream, Summary};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::HEAD;
+use super::HEADER_BYTES;
 
 /// The index entry of one block.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,9 +25,9 @@ impl BlockEntry {
     }
 }
 
-pub(super) fn index_sum(head: &[u8], index: &[u8], foot: &[u8]) -> u128 {
+pub(super) fn index_sum(header: &[u8], index: &[u8], footer: &[u8]) -> u128 {
     let mut hash = Xxh3::new();
-    for part in [head, index, foot] {
+    for part in [header, index, footer] {
         hash.update(part);
     }
     hash.digest128()
@@ -70,7 +70,7 @@ pub(super) fn decode_index(index: &[u8], end: u64) -> Option<(Vec<Stream>, Vec<B
         streams.push(Stream::decode_from(&mut rest)?);
     }
     let mut blocks = Vec::new();
-    let mut position = HEAD as u64;
+    let mut position = HEADER_BYTES as u64;
     for _ in 0..take_u32(&mut rest)? {
         let at = take_u64(&mut rest)?;
         let len = take_u32(&mut rest)?;
@@ -83,7 +83,7 @@ pub(super) fn decode_index(index: &[u8], end: u64) -> Option<(Vec<Stream>, Vec<B
             max_timestamp: take_u64(&mut rest)?.cast_signed(),
             raw_bytes: take_u64(&mut rest)?,
         };
-        if at != position || len as usize > BLOCK_INFLATED_BYTES_MAX {
+        if at != position || len as usize > BLOCK_DECOMPRESSED_BYTES_MAX {
             return None;
         }
         position += u64::from(len);
@@ -97,15 +97,15 @@ pub(super) fn decode_index(index: &[u8], end: u64) -> Option<(Vec<Stream>, Vec<B
 }
 
 fn take_u32(rest: &mut &[u8]) -> Option<u32> {
-    let (head, after) = rest.split_first_chunk::<4>()?;
+    let (header, after) = rest.split_first_chunk::<4>()?;
     *rest = after;
-    Some(u32::from_le_bytes(*head))
+    Some(u32::from_le_bytes(*header))
 }
 
 fn take_u64(rest: &mut &[u8]) -> Option<u64> {
-    let (head, after) = rest.split_first_chunk::<8>()?;
+    let (header, after) = rest.split_first_chunk::<8>()?;
     *rest = after;
-    Some(u64::from_le_bytes(*head))
+    Some(u64::from_le_bytes(*header))
 }
 
 pub(super) fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {

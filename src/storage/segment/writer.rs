@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use millpond_base::entry::SegmentMeta;
 use millpond_base::id::{Offset, ShardId};
-use millpond_base::limits::BLOCK_INFLATED_BYTES_MAX;
+use millpond_base::limits::BLOCK_DECOMPRESSED_BYTES_MAX;
 use millpond_base::mutant;
 use millpond_base::record::{Stream, Summary};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::index::{BlockEntry, encode_index, index_sum};
-use super::{FOOT, HEAD, MAGIC, MAGIC_END, SegmentError, VERSION, failed, folder, unfinished};
-use crate::disk::{Disk, DiskFile, OpenMode, is_sync_due, remove_if_there};
+use super::{FOOTER_BYTES, HEADER_BYTES, MAGIC, MAGIC_END, SegmentError, VERSION, failed, shard_dir, unfinished};
+use crate::disk::{Disk, DiskFile, OpenMode, is_sync_due, remove_if_exists};
 
 /// A segment that is being written.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub struct SegmentWriter<'a> {
     shard: ShardId,
     temporary: String,
     file: Arc<dyn DiskFile>,
-    head: [u8; HEAD],
+    header: [u8; HEADER_BYTES],
     position: u64,
     hash: Box<Xxh3Debug>,
     streams: BTreeMap<Stream, u32>,
@@ -42,20 +42,20 @@ impl fmt::Debug for Xxh3Debug {
 impl<'a> SegmentWriter<'a> {
     /// Starts a segment whose first record has offset `from`. Deletes any unfinished segment with the same start.
     pub fn create(disk: &'a dyn Disk, shard: ShardId, from: Offset) -> Result<Self, SegmentError> {
-        let folder = folder(shard);
-        disk.make_folder(&folder).map_err(failed("create", &folder))?;
+        let dir = shard_dir(shard);
+        disk.create_dir(&dir).map_err(failed("create", &dir))?;
         let temporary = unfinished(shard, from);
-        remove_if_there(disk, &temporary).map_err(failed("remove", &temporary))?;
+        remove_if_exists(disk, &temporary).map_err(failed("remove", &temporary))?;
         let file = disk.open(&temporary, OpenMode::CreateNew).map_err(failed("create", &temporary))?;
-        let mut head = [0; HEAD];
-        head[..4].copy_from_slice(MAGIC);
-        head[4] = VERSION;
-        head[8..12].copy_from_slice(&shard.0.to_le_bytes());
-        let sum = crc32c::crc32c(&head[..12]);
-        head[12..].copy_from_slice(&sum.to_le_bytes());
+        let mut header = [0; HEADER_BYTES];
+        header[..4].copy_from_slice(MAGIC);
+        header[4] = VERSION;
+        header[8..12].copy_from_slice(&shard.0.to_le_bytes());
+        let sum = crc32c::crc32c(&header[..12]);
+        header[12..].copy_from_slice(&sum.to_le_bytes());
         let (hash, streams) = (Box::default(), BTreeMap::new());
-        let mut writer = Self { disk, shard, temporary, file, head, position: 0, hash, streams, blocks: Vec::new() };
-        writer.append(&head)?;
+        let mut writer = Self { disk, shard, temporary, file, header, position: 0, hash, streams, blocks: Vec::new() };
+        writer.append(&header)?;
         Ok(writer)
     }
 
@@ -74,7 +74,7 @@ impl<'a> SegmentWriter<'a> {
     /// # Panics
     /// Panics if the block exceeds the maximum block size.
     pub fn push(&mut self, block: &[u8], summary: Summary, streams: &[Stream]) -> Result<(), SegmentError> {
-        assert!(block.len() <= BLOCK_INFLATED_BYTES_MAX, "the block is too large: {} bytes", block.len());
+        assert!(block.len() <= BLOCK_DECOMPRESSED_BYTES_MAX, "the block is too large: {} bytes", block.len());
         let position = self.position;
         assert_eq!(position, self.blocks_end(), "the blocks of a segment must be contiguous");
         self.append(block)?;
@@ -97,7 +97,7 @@ impl<'a> SegmentWriter<'a> {
 
     /// Returns the end of the last block, or of the header if there is none.
     fn blocks_end(&self) -> u64 {
-        self.blocks.last().map_or(HEAD as u64, |block| block.position + u64::from(block.len))
+        self.blocks.last().map_or(HEADER_BYTES as u64, |block| block.position + u64::from(block.len))
     }
 
     fn sync(&self) -> Result<(), SegmentError> {
@@ -125,24 +125,24 @@ impl<'a> SegmentWriter<'a> {
         };
         assert_eq!(self.position, self.blocks_end(), "the index must directly follow the last block");
         let index = encode_index(&self.streams, &self.blocks);
-        let mut foot = Vec::with_capacity(FOOT);
-        foot.extend_from_slice(&self.position.to_le_bytes());
-        foot.extend_from_slice(&(index.len() as u64).to_le_bytes());
-        foot.extend_from_slice(&digest.to_le_bytes());
-        let sum = index_sum(&self.head, &index, &foot);
-        foot.extend_from_slice(&sum.to_le_bytes());
-        foot.extend_from_slice(&[0; 4]);
-        foot.extend_from_slice(MAGIC_END);
-        assert_eq!(foot.len(), FOOT, "a footer of another size could not be read back");
+        let mut footer = Vec::with_capacity(FOOTER_BYTES);
+        footer.extend_from_slice(&self.position.to_le_bytes());
+        footer.extend_from_slice(&(index.len() as u64).to_le_bytes());
+        footer.extend_from_slice(&digest.to_le_bytes());
+        let sum = index_sum(&self.header, &index, &footer);
+        footer.extend_from_slice(&sum.to_le_bytes());
+        footer.extend_from_slice(&[0; 4]);
+        footer.extend_from_slice(MAGIC_END);
+        assert_eq!(footer.len(), FOOTER_BYTES, "a footer of another size could not be read back");
         self.append(&index)?;
-        self.append(&foot)?;
+        self.append(&footer)?;
         (meta.bytes, meta.hash) = (self.position, self.hash.0.digest128());
 
         self.sync()?;
-        let folder = folder(self.shard);
-        let path = format!("{folder}/{}", meta.name());
+        let dir = shard_dir(self.shard);
+        let path = format!("{dir}/{}", meta.name());
         self.disk.rename(&self.temporary, &path).map_err(failed("rename", &self.temporary))?;
-        self.disk.sync_folder(&folder).map_err(failed("sync", &folder))?;
+        self.disk.sync_dir(&dir).map_err(failed("sync", &dir))?;
         Ok(meta)
     }
 }

@@ -1,6 +1,6 @@
 //! Errors in transfer messages from another node.
 
-use millpond_base::class::Class;
+use millpond_base::class::ErrorClass;
 use millpond_base::versioned::VersionedError;
 use thiserror::Error;
 
@@ -29,9 +29,9 @@ pub enum TransferError {
 impl TransferError {
     /// Returns the error class. Retrying the same source does not help, but another source may.
     #[must_use]
-    pub const fn class(&self) -> Class {
+    pub const fn class(&self) -> ErrorClass {
         match self {
-            Self::Version { .. } | Self::Decode(_) | Self::Manifest(_) | Self::DamagedBlock => Class::Refuse,
+            Self::Version { .. } | Self::Decode(_) | Self::Manifest(_) | Self::DamagedBlock => ErrorClass::Refuse,
         }
     }
 }

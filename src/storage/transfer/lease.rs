@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use millpond_base::entry::{SegmentMeta, segment_offsets};
 use millpond_base::id::{Index, NodeId, Offset, ShardId};
-use millpond_base::limits::{TRANSFER_LEASE, TRANSFER_LEASE_LEFT, TRANSFER_LEASES_MAX};
+use millpond_base::limits::{TRANSFER_LEASE, TRANSFER_LEASE_AFTER_REMOVAL, TRANSFER_LEASES_MAX};
 
-use super::wire::File;
-use crate::segment::folder;
+use super::wire::SnapshotFile;
+use crate::segment::shard_dir;
 use crate::snapshot;
 
 /// The purpose of a transfer. A node may fetch the same shard for both purposes at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub enum LeasePurpose {
     /// For a replica on the fetching node.
     Replica,
     /// For a backup that the fetching node runs.
@@ -24,7 +24,7 @@ pub enum Purpose {
 #[derive(Clone, Debug)]
 struct Lease {
     holder: NodeId,
-    purpose: Purpose,
+    purpose: LeasePurpose,
     shard: ShardId,
     index: Index,
     segments: BTreeSet<(Offset, Offset)>,
@@ -37,7 +37,7 @@ struct Lease {
 #[derive(Clone, Debug)]
 pub struct Leases {
     leases: BTreeMap<u64, Lease>,
-    given: u64,
+    last_number: u64,
 }
 
 impl Leases {
@@ -45,16 +45,16 @@ impl Leases {
     /// an old lease is never mistaken for a new one.
     #[must_use]
     pub fn new(first: u64) -> Self {
-        Self { leases: BTreeMap::new(), given: first }
+        Self { leases: BTreeMap::new(), last_number: first }
     }
 
     /// Grants a lease on a snapshot and its segments, replacing the holder's lease for the same shard and purpose. Returns `None` if there
     /// are too many leases. `now` is the time since any fixed instant.
-    pub fn give(
+    pub fn grant(
         &mut self,
         now: Duration,
         holder: NodeId,
-        purpose: Purpose,
+        purpose: LeasePurpose,
         shard: ShardId,
         index: Index,
         segments: &[SegmentMeta],
@@ -64,47 +64,47 @@ impl Leases {
         if self.leases.len() >= TRANSFER_LEASES_MAX {
             return None;
         }
-        self.given = self.given.wrapping_add(1);
+        self.last_number = self.last_number.wrapping_add(1);
         let segments = segments.iter().map(|meta| (meta.from, meta.to)).collect();
-        self.leases.insert(self.given, Lease { holder, purpose, shard, index, segments, until: now + TRANSFER_LEASE });
-        Some(self.given)
+        self.leases.insert(self.last_number, Lease { holder, purpose, shard, index, segments, until: now + TRANSFER_LEASE });
+        Some(self.last_number)
     }
 
     /// Renews a lease and returns the path of one of its files. Returns `None` if the lease has expired, belongs to another holder or
     /// shard, or does not cover the file.
-    pub fn used(&mut self, now: Duration, holder: NodeId, number: u64, shard: ShardId, file: File) -> Option<String> {
+    pub fn renew(&mut self, now: Duration, holder: NodeId, number: u64, shard: ShardId, file: SnapshotFile) -> Option<String> {
         let lease = self.leases.get_mut(&number)?;
         if lease.until <= now || (lease.holder, lease.shard) != (holder, shard) {
             return None;
         }
         let leased = match file {
-            File::Snapshot => true,
-            File::Segment { from, to } => lease.segments.contains(&(from, to)),
+            SnapshotFile::Snapshot => true,
+            SnapshotFile::Segment { from, to } => lease.segments.contains(&(from, to)),
         };
         lease.until = now + TRANSFER_LEASE;
-        leased.then(|| format!("{}/{}", folder(shard), file.name(lease.index)))
+        leased.then(|| format!("{}/{}", shard_dir(shard), file.name(lease.index)))
     }
 
     /// Drops a shard's idle leases after its replica has left this node. Leases in active use are kept.
-    pub fn left(&mut self, now: Duration, shard: ShardId) {
-        let idle = TRANSFER_LEASE - TRANSFER_LEASE_LEFT;
+    pub fn on_replica_removed(&mut self, now: Duration, shard: ShardId) {
+        let idle = TRANSFER_LEASE - TRANSFER_LEASE_AFTER_REMOVAL;
         self.leases.retain(|_, lease| lease.shard != shard || lease.until > now + idle);
     }
 
     /// Returns whether a lease covers the file at `path`, which is relative to the data directory.
     #[must_use]
-    pub fn hold(&self, now: Duration, path: &str) -> bool {
+    pub fn is_leased(&self, now: Duration, path: &str) -> bool {
         let Some((within, name)) = path.rsplit_once('/') else { return false };
-        let mut living = self.leases.values().filter(|lease| lease.until > now && folder(lease.shard) == within);
+        let mut active = self.leases.values().filter(|lease| lease.until > now && shard_dir(lease.shard) == within);
         let segment = segment_offsets(name);
-        living.any(|lease| {
+        active.any(|lease| {
             segment.is_some_and(|segment| lease.segments.contains(&segment)) || snapshot::name(lease.index) == name
         })
     }
 
     /// Returns the number of unexpired leases.
     #[must_use]
-    pub fn living(&self, now: Duration) -> usize {
+    pub fn active(&self, now: Duration) -> usize {
         self.leases.values().filter(|lease| lease.until > now).count()
     }
 }
@@ -130,7 +130,7 @@ mod tests {
     }
 
     fn path_of(meta: &SegmentMeta) -> String {
-        format!("{}/{}", folder(SHARD), meta.name())
+        format!("{}/{}", shard_dir(SHARD), meta.name())
     }
 
     #[test]
@@ -138,83 +138,83 @@ mod tests {
         let mut leases = Leases::new(7);
         let (one, other) = (meta(0, 9), meta(10, 19));
         let mut now = Duration::from_secs(3);
-        let lease = leases.give(now, NODE, Purpose::Replica, SHARD, Index(5), &[one]).unwrap();
-        let file = File::Segment { from: one.from, to: one.to };
+        let lease = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, Index(5), &[one]).unwrap();
+        let file = SnapshotFile::Segment { from: one.from, to: one.to };
         for _ in 0..5 {
             now += TRANSFER_LEASE / 2;
-            assert_eq!(leases.used(now, NODE, lease, SHARD, file), Some(path_of(&one)));
+            assert_eq!(leases.renew(now, NODE, lease, SHARD, file), Some(path_of(&one)));
         }
-        assert!(leases.hold(now, &path_of(&one)) && leases.hold(now, &snapshot::path(SHARD, Index(5))));
-        assert!(!leases.hold(now, &path_of(&other)) && !leases.hold(now, &snapshot::path(SHARD, Index(4))));
+        assert!(leases.is_leased(now, &path_of(&one)) && leases.is_leased(now, &snapshot::path(SHARD, Index(5))));
+        assert!(!leases.is_leased(now, &path_of(&other)) && !leases.is_leased(now, &snapshot::path(SHARD, Index(4))));
         let elsewhere = [snapshot::path(ShardId(5), Index(5)), one.name(), format!("{}.tmp", path_of(&one))];
-        assert!(elsewhere.iter().all(|path| !leases.hold(now, path)));
+        assert!(elsewhere.iter().all(|path| !leases.is_leased(now, path)));
         now += TRANSFER_LEASE;
-        assert!(!leases.hold(now, &path_of(&one)));
-        assert_eq!(leases.used(now, NODE, lease, SHARD, file), None, "the lease has expired");
+        assert!(!leases.is_leased(now, &path_of(&one)));
+        assert_eq!(leases.renew(now, NODE, lease, SHARD, file), None, "the lease has expired");
     }
 
     #[test]
     fn a_lease_is_valid_only_for_its_holder_shard_and_files() {
         let mut leases = Leases::new(0);
         let now = Duration::ZERO;
-        let lease = leases.give(now, NODE, Purpose::Replica, SHARD, Index(5), &[meta(0, 9)]).unwrap();
+        let lease = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, Index(5), &[meta(0, 9)]).unwrap();
         let path = snapshot::path(SHARD, Index(5));
-        assert_eq!(leases.used(now, NODE, lease, SHARD, File::Snapshot), Some(path));
-        assert_eq!(leases.used(now, NodeId(3), lease, SHARD, File::Snapshot), None);
-        assert_eq!(leases.used(now, NODE, lease, ShardId(5), File::Snapshot), None);
-        assert_eq!(leases.used(now, NODE, lease + 1, SHARD, File::Snapshot), None);
-        let unnamed = File::Segment { from: Offset(0), to: Offset(8) };
-        assert_eq!(leases.used(now, NODE, lease, SHARD, unnamed), None);
+        assert_eq!(leases.renew(now, NODE, lease, SHARD, SnapshotFile::Snapshot), Some(path));
+        assert_eq!(leases.renew(now, NodeId(3), lease, SHARD, SnapshotFile::Snapshot), None);
+        assert_eq!(leases.renew(now, NODE, lease, ShardId(5), SnapshotFile::Snapshot), None);
+        assert_eq!(leases.renew(now, NODE, lease + 1, SHARD, SnapshotFile::Snapshot), None);
+        let unnamed = SnapshotFile::Segment { from: Offset(0), to: Offset(8) };
+        assert_eq!(leases.renew(now, NODE, lease, SHARD, unnamed), None);
     }
 
     #[test]
     fn a_new_lease_replaces_the_old_one_and_the_number_of_leases_is_bounded() {
         let mut leases = Leases::new(0);
         let now = Duration::ZERO;
-        let first = leases.give(now, NODE, Purpose::Replica, SHARD, Index(5), &[]).unwrap();
-        let second = leases.give(now, NODE, Purpose::Replica, SHARD, Index(6), &[]).unwrap();
-        assert!(first != second && leases.living(now) == 1);
-        assert!(!leases.hold(now, &snapshot::path(SHARD, Index(5))));
-        let backup = leases.give(now, NODE, Purpose::Backup, SHARD, Index(7), &[]).unwrap();
+        let first = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, Index(5), &[]).unwrap();
+        let second = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, Index(6), &[]).unwrap();
+        assert!(first != second && leases.active(now) == 1);
+        assert!(!leases.is_leased(now, &snapshot::path(SHARD, Index(5))));
+        let backup = leases.grant(now, NODE, LeasePurpose::Backup, SHARD, Index(7), &[]).unwrap();
         let path = snapshot::path(SHARD, Index(6));
         assert_eq!(
-            leases.used(now, NODE, second, SHARD, File::Snapshot),
+            leases.renew(now, NODE, second, SHARD, SnapshotFile::Snapshot),
             Some(path),
             "a backup's lease does not replace a replica's"
         );
-        assert!(leases.used(now, NODE, backup, SHARD, File::Snapshot).is_some());
+        assert!(leases.renew(now, NODE, backup, SHARD, SnapshotFile::Snapshot).is_some());
         for shard in 0..TRANSFER_LEASES_MAX as u32 - 2 {
-            leases.give(now, NodeId(9), Purpose::Replica, ShardId(shard), Index(1), &[]).unwrap();
+            leases.grant(now, NodeId(9), LeasePurpose::Replica, ShardId(shard), Index(1), &[]).unwrap();
         }
-        assert_eq!(leases.give(now, NodeId(10), Purpose::Replica, SHARD, Index(1), &[]), None);
+        assert_eq!(leases.grant(now, NodeId(10), LeasePurpose::Replica, SHARD, Index(1), &[]), None);
         assert!(
-            leases.give(now + TRANSFER_LEASE, NodeId(10), Purpose::Replica, SHARD, Index(1), &[]).is_some(),
+            leases.grant(now + TRANSFER_LEASE, NodeId(10), LeasePurpose::Replica, SHARD, Index(1), &[]).is_some(),
             "the old leases have expired"
         );
-        assert_eq!(leases.living(now + TRANSFER_LEASE), 1);
+        assert_eq!(leases.active(now + TRANSFER_LEASE), 1);
     }
 
     #[test]
     fn only_active_leases_survive_the_removal_of_a_replica() {
         let mut leases = Leases::new(0);
         let start = Duration::from_secs(1);
-        let idle = leases.give(start, NODE, Purpose::Replica, SHARD, Index(5), &[]).unwrap();
-        let asks = leases.give(start, NodeId(3), Purpose::Replica, SHARD, Index(5), &[]).unwrap();
-        leases.give(start, NODE, Purpose::Replica, ShardId(9), Index(1), &[]).unwrap();
-        leases.left(start, SHARD);
-        assert_eq!(leases.living(start), 3, "a new lease does not count as idle");
-        let now = start + TRANSFER_LEASE_LEFT;
-        leases.used(now, NodeId(3), asks, SHARD, File::Snapshot).unwrap();
-        leases.left(now, SHARD);
-        assert_eq!(leases.used(now, NODE, idle, SHARD, File::Snapshot), None);
-        assert!(leases.used(now, NodeId(3), asks, SHARD, File::Snapshot).is_some());
-        assert!(leases.hold(now, &snapshot::path(ShardId(9), Index(1))), "another shard's lease is not affected");
+        let idle = leases.grant(start, NODE, LeasePurpose::Replica, SHARD, Index(5), &[]).unwrap();
+        let asks = leases.grant(start, NodeId(3), LeasePurpose::Replica, SHARD, Index(5), &[]).unwrap();
+        leases.grant(start, NODE, LeasePurpose::Replica, ShardId(9), Index(1), &[]).unwrap();
+        leases.on_replica_removed(start, SHARD);
+        assert_eq!(leases.active(start), 3, "a new lease does not count as idle");
+        let now = start + TRANSFER_LEASE_AFTER_REMOVAL;
+        leases.renew(now, NodeId(3), asks, SHARD, SnapshotFile::Snapshot).unwrap();
+        leases.on_replica_removed(now, SHARD);
+        assert_eq!(leases.renew(now, NODE, idle, SHARD, SnapshotFile::Snapshot), None);
+        assert!(leases.renew(now, NodeId(3), asks, SHARD, SnapshotFile::Snapshot).is_some());
+        assert!(leases.is_leased(now, &snapshot::path(ShardId(9), Index(1))), "another shard's lease is not affected");
     }
 
     #[test]
     fn a_segment_file_has_the_same_name_as_in_its_manifest() {
         let meta = meta(12, 345);
-        assert_eq!(File::Segment { from: meta.from, to: meta.to }.name(Index(1)), meta.name());
+        assert_eq!(SnapshotFile::Segment { from: meta.from, to: meta.to }.name(Index(1)), meta.name());
         assert_eq!(segment_offsets(&meta.name()), Some((meta.from, meta.to)));
     }
 }

@@ -1,7 +1,7 @@
 //! Snapshot transfer: fetches a group's newest snapshot file and its segments from another node.
 //!
-//! [`wire`] defines the messages. [`Leases`] keeps a source's files from being deleted during a transfer. [`Pace`] limits a node's transfer
-//! rate. [`Fetch`] is the receiver's state machine. [`repair`] selects what to fetch when a single file is damaged.
+//! [`wire`] defines the messages. [`Leases`] keeps a source's files from being deleted during a transfer. [`RateLimiter`] limits a node's transfer
+//! rate. [`SnapshotTransfer`] is the receiver's state machine. [`repair`] selects what to fetch when a single file is damaged.
 //!
 //! Files are identified by length and hash, so a transfer can resume after a restart, switch to another source, and reuse local files. This
 //! module does not know who needs a transfer, what the files contain, or how bytes are sent.
@@ -9,7 +9,7 @@
 mod error;
 mod fetch;
 mod lease;
-mod pace;
+mod rate_limiter;
 mod plan;
 pub mod repair;
 #[cfg(test)]
@@ -17,6 +17,6 @@ mod tests;
 pub mod wire;
 
 pub use error::TransferError;
-pub use fetch::{Effect, Event, Failure, Fetch, Progress};
-pub use lease::{Leases, Purpose};
-pub use pace::Pace;
+pub use fetch::{Effect, Event, FetchFailure, SnapshotTransfer, FetchProgress};
+pub use lease::{Leases, LeasePurpose};
+pub use rate_limiter::RateLimiter;

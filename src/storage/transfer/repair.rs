@@ -4,12 +4,12 @@ use millpond_base::entry::{Position, SegmentMeta};
 use millpond_base::id::{Index, NodeId, Offset, ShardId};
 use millpond_base::limits::TRANSFER_CHUNK_BYTES;
 
-use super::wire::{ChunkRequest, File, Manifest};
-use crate::copy::Measured;
+use super::wire::{ChunkRequest, SnapshotFile, SnapshotManifest};
+use crate::snapshot_transfer::FileChecksum;
 
 /// A damaged local file that needs a replacement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum DamagedFile {
     /// A segment, as the newest local snapshot describes it. Another replica may encode its records differently.
     Segment(SegmentMeta),
     /// The snapshot at this index. No other will do, because the Raft log continues from it.
@@ -18,18 +18,18 @@ pub enum Wanted {
 
 /// A source's file that can serve as a replacement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Offer {
+pub enum Replacement {
     Segment(SegmentMeta),
-    Snapshot(Position, Measured),
+    Snapshot(Position, FileChecksum),
 }
 
-impl Offer {
+impl Replacement {
     /// Returns the file's identifier in requests to the source.
     #[must_use]
-    pub const fn file(&self) -> File {
+    pub const fn file(&self) -> SnapshotFile {
         match self {
-            Self::Segment(meta) => File::Segment { from: meta.from, to: meta.to },
-            Self::Snapshot(..) => File::Snapshot,
+            Self::Segment(meta) => SnapshotFile::Segment { from: meta.from, to: meta.to },
+            Self::Snapshot(..) => SnapshotFile::Snapshot,
         }
     }
 
@@ -38,7 +38,7 @@ impl Offer {
     pub fn name(&self) -> String {
         match self {
             Self::Segment(meta) => meta.name(),
-            Self::Snapshot(position, _) => File::Snapshot.name(position.index),
+            Self::Snapshot(position, _) => SnapshotFile::Snapshot.name(position.index),
         }
     }
 
@@ -46,12 +46,12 @@ impl Offer {
     pub const fn bytes(&self) -> u64 {
         match self {
             Self::Segment(meta) => meta.bytes,
-            Self::Snapshot(_, fits) => fits.bytes,
+            Self::Snapshot(_, checksum) => checksum.bytes,
         }
     }
 
     /// Returns the chunk requests that cover the file, in order.
-    pub fn questions(&self, shard: ShardId, lease: u64) -> impl Iterator<Item = ChunkRequest> + Send + use<> {
+    pub fn chunk_requests(&self, shard: ShardId, lease: u64) -> impl Iterator<Item = ChunkRequest> + Send + use<> {
         let (file, bytes, chunk) = (self.file(), self.bytes(), TRANSFER_CHUNK_BYTES as u64);
         (0..bytes.div_ceil(chunk)).map(move |at| {
             let offset = at * chunk;
@@ -65,20 +65,20 @@ impl Offer {
 ///
 /// # Errors
 /// Returns a description of why the source has none.
-pub fn find(source: NodeId, manifest: &Manifest, wanted: &Wanted) -> Result<Offer, String> {
+pub fn find(source: NodeId, manifest: &SnapshotManifest, wanted: &DamagedFile) -> Result<Replacement, String> {
     match wanted {
-        Wanted::Segment(own) => {
+        DamagedFile::Segment(own) => {
             let theirs = manifest.segments.iter().find(|meta| (meta.from, meta.to) == (own.from, own.to));
             match theirs {
-                Some(theirs) if theirs.digest == own.digest => Ok(Offer::Segment(*theirs)),
+                Some(theirs) if theirs.digest == own.digest => Ok(Replacement::Segment(*theirs)),
                 Some(_) => Err(format!("{} on node {source} has different records", own.name())),
                 None => Err(format!("node {source} has no {}", own.name())),
             }
         }
-        Wanted::Snapshot(index) if manifest.position.index == *index => {
-            Ok(Offer::Snapshot(manifest.position, manifest.file()))
+        DamagedFile::Snapshot(index) if manifest.position.index == *index => {
+            Ok(Replacement::Snapshot(manifest.position, manifest.file()))
         }
-        Wanted::Snapshot(index) => {
+        DamagedFile::Snapshot(index) => {
             let found = manifest.position.index;
             Err(format!(
                 "the newest snapshot of node {source} is through index {found}, but the one through {index} is needed"
@@ -92,15 +92,15 @@ pub fn find(source: NodeId, manifest: &Manifest, wanted: &Wanted) -> Result<Offe
 ///
 /// # Errors
 /// Returns a description of why the source has no replacement.
-pub fn replacements(source: NodeId, manifest: &Manifest, wanted: &Wanted) -> Result<Vec<Offer>, String> {
+pub fn replacements(source: NodeId, manifest: &SnapshotManifest, wanted: &DamagedFile) -> Result<Vec<Replacement>, String> {
     let exact = find(source, manifest, wanted);
-    let (Wanted::Segment(own), Err(why)) = (wanted, &exact) else { return exact.map(|offer| vec![offer]) };
+    let (DamagedFile::Segment(own), Err(why)) = (wanted, &exact) else { return exact.map(|replacement| vec![replacement]) };
     let theirs = || manifest.segments.iter().filter(|meta| meta.from <= own.to && own.from <= meta.to);
     let all = SegmentMeta::joined(theirs());
     let holds_more = all.is_some_and(|all| {
         all.from <= own.from && own.to <= all.to && (all.offsets() != own.offsets() || all.digest == own.digest)
     });
-    if holds_more { Ok(theirs().copied().map(Offer::Segment).collect()) } else { Err(why.clone()) }
+    if holds_more { Ok(theirs().copied().map(Replacement::Segment).collect()) } else { Err(why.clone()) }
 }
 
 /// Returns the offset ranges of segments that both replicas have but whose records differ. In that case one replica has diverged from what
@@ -143,8 +143,8 @@ mod tests {
         }
     }
 
-    fn manifest(segments: Vec<SegmentMeta>) -> Manifest {
-        Manifest { lease: 1, position: Position { index: Index(40), term: Term(2) }, bytes: 5, hash: 6, segments }
+    fn manifest(segments: Vec<SegmentMeta>) -> SnapshotManifest {
+        SnapshotManifest { lease: 1, position: Position { index: Index(40), term: Term(2) }, bytes: 5, hash: 6, segments }
     }
 
     #[test]
@@ -152,10 +152,10 @@ mod tests {
         let own = meta(10, 19, 3);
         let theirs = SegmentMeta { bytes: 900, hash: 1, ..own };
         let has = manifest(vec![meta(0, 9, 1), theirs]);
-        assert_eq!(find(PEER, &has, &Wanted::Segment(own)), Ok(Offer::Segment(theirs)));
-        let other = find(PEER, &has, &Wanted::Segment(meta(10, 19, 4))).unwrap_err();
+        assert_eq!(find(PEER, &has, &DamagedFile::Segment(own)), Ok(Replacement::Segment(theirs)));
+        let other = find(PEER, &has, &DamagedFile::Segment(meta(10, 19, 4))).unwrap_err();
         assert!(other.contains("different records"), "{other}");
-        let none = find(PEER, &has, &Wanted::Segment(meta(10, 18, 3))).unwrap_err();
+        let none = find(PEER, &has, &DamagedFile::Segment(meta(10, 18, 3))).unwrap_err();
         assert!(none.contains("has no"), "{none}");
     }
 
@@ -163,8 +163,8 @@ mod tests {
     fn different_compaction_replaces_the_range_between_common_boundaries() {
         let has = manifest(vec![meta(0, 9, 1), meta(10, 39, 6), meta(40, 49, 4), meta(50, 59, 5)]);
         let of = |from, to, digest| {
-            let offers = replacements(PEER, &has, &Wanted::Segment(meta(from, to, digest)))?;
-            Ok::<_, String>(offers.iter().map(Offer::name).collect::<Vec<_>>())
+            let offers = replacements(PEER, &has, &DamagedFile::Segment(meta(from, to, digest)))?;
+            Ok::<_, String>(offers.iter().map(Replacement::name).collect::<Vec<_>>())
         };
         let names = |at: &[usize]| Ok(at.iter().map(|at| has.segments[*at].name()).collect());
         assert_eq!(of(0, 9, 1), names(&[0]));
@@ -179,20 +179,20 @@ mod tests {
     #[test]
     fn only_a_snapshot_at_the_same_index_is_a_replacement() {
         let has = manifest(Vec::new());
-        let offer = find(PEER, &has, &Wanted::Snapshot(Index(40))).unwrap();
-        assert_eq!(offer, Offer::Snapshot(has.position, Measured { bytes: 5, hash: 6 }));
-        assert!(find(PEER, &has, &Wanted::Snapshot(Index(39))).unwrap_err().contains("through index 40"));
+        let replacement = find(PEER, &has, &DamagedFile::Snapshot(Index(40))).unwrap();
+        assert_eq!(replacement, Replacement::Snapshot(has.position, FileChecksum { bytes: 5, hash: 6 }));
+        assert!(find(PEER, &has, &DamagedFile::Snapshot(Index(39))).unwrap_err().contains("through index 40"));
     }
 
     proptest! {
         #[test]
         fn chunk_requests_cover_the_file_once_and_in_order(bytes in 1..3_000_000_u64) {
-            let offer = Offer::Segment(SegmentMeta { bytes, ..meta(0, 9, 1) });
+            let replacement = Replacement::Segment(SegmentMeta { bytes, ..meta(0, 9, 1) });
             let mut end = 0;
-            for question in offer.questions(ShardId(3), 8) {
-                prop_assert_eq!(question.offset, end);
-                prop_assert_eq!(ChunkRequest::decode(&question.encode()).unwrap(), Some(question));
-                end += u64::from(question.length);
+            for request in replacement.chunk_requests(ShardId(3), 8) {
+                prop_assert_eq!(request.offset, end);
+                prop_assert_eq!(ChunkRequest::decode(&request.encode()).unwrap(), Some(request));
+                end += u64::from(request.length);
             }
             prop_assert_eq!(end, bytes);
         }

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::error::TransferError;
-use crate::copy::Measured;
+use crate::snapshot_transfer::FileChecksum;
 use crate::snapshot;
 
 /// The version of these messages.
@@ -41,7 +41,7 @@ pub struct ManifestRequest {
 
 /// A source's description of its newest snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Manifest {
+pub struct SnapshotManifest {
     /// The lease on the files, which expires after `TRANSFER_LEASE` without use. 0 if there is no lease.
     pub lease: u64,
     /// The last Raft entry in the snapshot.
@@ -56,7 +56,7 @@ pub struct Manifest {
 
 /// Identifies one of a manifest's files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum File {
+pub enum SnapshotFile {
     Snapshot,
     Segment {
         /// The offset of the first record.
@@ -66,7 +66,7 @@ pub enum File {
     },
 }
 
-impl File {
+impl SnapshotFile {
     /// Returns the file's name in its group's directory. `index` is the snapshot's index.
     #[must_use]
     pub fn name(self, index: Index) -> String {
@@ -83,7 +83,7 @@ pub struct ChunkRequest {
     pub shard: ShardId,
     /// The lease from the manifest that lists the file.
     pub lease: u64,
-    pub file: File,
+    pub file: SnapshotFile,
     pub offset: u64,
     /// At most `TRANSFER_CHUNK_BYTES`. The chunk must not extend past the end of the file.
     pub length: u32,
@@ -101,7 +101,7 @@ pub struct BlockRequest {
 
 /// The response to a [`BlockRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Block {
+pub struct BlockResponse {
     /// The number of blocks in the segment.
     pub blocks: usize,
     /// The length of the segment file.
@@ -111,7 +111,7 @@ pub struct Block {
 
 /// The reason that a source refused a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Refusal {
+pub enum TransferRefusal {
     /// The source has no intact snapshot of the group.
     NoSnapshot,
     /// The source no longer has the lease or the file. The requester needs a new manifest.
@@ -141,7 +141,7 @@ impl ManifestRequest {
     }
 }
 
-impl Manifest {
+impl SnapshotManifest {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         encode(self)
@@ -169,8 +169,8 @@ impl Manifest {
 
     /// Returns the expected length and hash of the snapshot file.
     #[must_use]
-    pub const fn file(&self) -> Measured {
-        Measured { bytes: self.bytes, hash: self.hash }
+    pub const fn file(&self) -> FileChecksum {
+        FileChecksum { bytes: self.bytes, hash: self.hash }
     }
 }
 
@@ -198,7 +198,7 @@ impl BlockRequest {
     }
 }
 
-impl Block {
+impl BlockResponse {
     /// Encodes the block with a checksum. This also protects the block's indexes, which decoding its records would not check.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -215,7 +215,7 @@ impl Block {
     }
 }
 
-impl Refusal {
+impl TransferRefusal {
     /// Encodes the refusal, truncating a long description so that it fits in a fault.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -241,7 +241,7 @@ mod tests {
     use super::*;
     use millpond_base::id::Term;
 
-    fn manifest() -> impl Strategy<Value = Manifest> {
+    fn manifest() -> impl Strategy<Value = SnapshotManifest> {
         let lengths = prop::collection::vec((1..1_000_u64, any::<[u64; 4]>(), any::<u128>()), 0..20);
         (any::<[u64; 3]>(), 1..u64::MAX, any::<u128>(), lengths).prop_map(
             |([lease, index, term], bytes, hash, lengths)| {
@@ -261,24 +261,24 @@ mod tests {
                     meta
                 };
                 let segments = lengths.into_iter().map(meta).collect();
-                Manifest { lease, position: Position { index: Index(index), term: Term(term) }, bytes, hash, segments }
+                SnapshotManifest { lease, position: Position { index: Index(index), term: Term(term) }, bytes, hash, segments }
             },
         )
     }
 
-    fn file() -> impl Strategy<Value = File> {
-        let segment = any::<[u64; 2]>().prop_map(|[from, to]| File::Segment { from: Offset(from), to: Offset(to) });
-        prop_oneof![Just(File::Snapshot), segment]
+    fn file() -> impl Strategy<Value = SnapshotFile> {
+        let segment = any::<[u64; 2]>().prop_map(|[from, to]| SnapshotFile::Segment { from: Offset(from), to: Offset(to) });
+        prop_oneof![Just(SnapshotFile::Snapshot), segment]
     }
 
     #[test]
     fn no_bit_flip_decodes_to_a_different_block() {
-        let block = Block { blocks: 2, file_bytes: 900, bytes: Bytes::from_static(b"a sealed block") };
-        assert_eq!(Block::decode(&block.encode()).unwrap(), block);
+        let block = BlockResponse { blocks: 2, file_bytes: 900, bytes: Bytes::from_static(b"a sealed block") };
+        assert_eq!(BlockResponse::decode(&block.encode()).unwrap(), block);
         for bit in 0..8 * block.encode().len() {
-            let mut rotten = block.encode().to_vec();
-            rotten[bit / 8] ^= 1 << (bit % 8);
-            assert!(!Block::decode(&rotten).is_ok_and(|read| read.bytes != block.bytes), "bit {bit}");
+            let mut corrupt = block.encode().to_vec();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert!(!BlockResponse::decode(&corrupt).is_ok_and(|read| read.bytes != block.bytes), "bit {bit}");
         }
     }
 
@@ -287,7 +287,7 @@ mod tests {
 
         #[test]
         fn a_manifest_round_trips(manifest in manifest()) {
-            prop_assert_eq!(Manifest::decode(&manifest.encode()).unwrap(), manifest);
+            prop_assert_eq!(SnapshotManifest::decode(&manifest.encode()).unwrap(), manifest);
         }
 
         #[test]
@@ -301,20 +301,20 @@ mod tests {
 
         #[test]
         fn a_refusal_round_trips_or_is_truncated_to_fit_a_fault(why in "[a-zü]{0,3000}", times in 1..20_usize) {
-            for refusal in [Refusal::NoSnapshot, Refusal::Gone, Refusal::Busy, Refusal::Failed(why.clone())] {
-                prop_assert_eq!(Refusal::decode(&refusal.encode()), refusal);
+            for refusal in [TransferRefusal::NoSnapshot, TransferRefusal::Gone, TransferRefusal::Busy, TransferRefusal::Failed(why.clone())] {
+                prop_assert_eq!(TransferRefusal::decode(&refusal.encode()), refusal);
             }
-            let long = Refusal::Failed(why.repeat(times)).encode();
+            let long = TransferRefusal::Failed(why.repeat(times)).encode();
             prop_assert!(long.len() <= FAULT_BYTES_MAX);
-            let Refusal::Failed(read) = Refusal::decode(&long) else { panic!("expected Refusal::Failed") };
+            let TransferRefusal::Failed(read) = TransferRefusal::decode(&long) else { panic!("expected Refusal::Failed") };
             prop_assert!(why.repeat(times).starts_with(&read));
         }
 
         #[test]
         fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300), version: bool) {
             let bytes = if version { [&[VERSION], bytes.as_slice()].concat() } else { bytes };
-            let _ = (ManifestRequest::decode(&bytes), Manifest::decode(&bytes), ChunkRequest::decode(&bytes));
-            let _ = Refusal::decode(&bytes);
+            let _ = (ManifestRequest::decode(&bytes), SnapshotManifest::decode(&bytes), ChunkRequest::decode(&bytes));
+            let _ = TransferRefusal::decode(&bytes);
         }
 
         #[test]
@@ -322,19 +322,19 @@ mod tests {
             let mut bytes = manifest.encode().to_vec();
             let at = at % bytes.len();
             if cut { bytes.truncate(at) } else { bytes[at] ^= flip }
-            let _ = Manifest::decode(&bytes);
+            let _ = SnapshotManifest::decode(&bytes);
         }
     }
 
     #[test]
     fn the_encoding_matches_the_documented_format() {
-        let request = ChunkRequest { shard: ShardId(3), lease: 9, file: File::Snapshot, offset: 4, length: 5 };
+        let request = ChunkRequest { shard: ShardId(3), lease: 9, file: SnapshotFile::Snapshot, offset: 4, length: 5 };
         assert_eq!(request.encode(), &b"\x01\x95\x03\x09\xa8Snapshot\x04\x05"[..]);
-        let segment = File::Segment { from: Offset(1), to: Offset(2) };
+        let segment = SnapshotFile::Segment { from: Offset(1), to: Offset(2) };
         let request = ChunkRequest { file: segment, ..request };
         assert_eq!(request.encode(), &b"\x01\x95\x03\x09\x81\xa7Segment\x92\x01\x02\x04\x05"[..]);
         let position = Position { index: Index(7), term: Term(1) };
-        let manifest = Manifest { lease: 2, position, bytes: 6, hash: 5, segments: Vec::new() };
+        let manifest = SnapshotManifest { lease: 2, position, bytes: 6, hash: 5, segments: Vec::new() };
         let hash = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 5];
         assert_eq!(manifest.encode(), [&b"\x01\x95\x02\x92\x07\x01\x06\xc4\x10"[..], &hash, b"\x90"].concat());
     }
@@ -344,7 +344,7 @@ mod tests {
         let error = ManifestRequest::decode(&[2, 0]).unwrap_err();
         assert!(matches!(error, TransferError::Version { found: Some(2) }), "{error}");
         let length = u32::try_from(TRANSFER_CHUNK_BYTES).unwrap() + 1;
-        let request = ChunkRequest { shard: ShardId(3), lease: 9, file: File::Snapshot, offset: 4, length };
+        let request = ChunkRequest { shard: ShardId(3), lease: 9, file: SnapshotFile::Snapshot, offset: 4, length };
         assert_eq!(ChunkRequest::decode(&request.encode()).unwrap(), None);
         let meta = |from: u64, to: u64, bytes: u64| SegmentMeta {
             from: Offset(from),
@@ -358,8 +358,8 @@ mod tests {
         };
         let disorders = [vec![meta(0, 5, 1), meta(5, 6, 1)], vec![meta(3, 2, 1)], vec![meta(0, 1, 0)]];
         for segments in disorders {
-            let manifest = Manifest { lease: 1, position: Position::default(), bytes: 1, hash: 1, segments };
-            assert!(matches!(Manifest::decode(&manifest.encode()), Err(TransferError::Manifest(_))));
+            let manifest = SnapshotManifest { lease: 1, position: Position::default(), bytes: 1, hash: 1, segments };
+            assert!(matches!(SnapshotManifest::decode(&manifest.encode()), Err(TransferError::Manifest(_))));
         }
     }
 
@@ -376,9 +376,9 @@ mod tests {
             raw_bytes: u64::MAX,
         };
         let segments = (0..TRANSFER_SEGMENTS_MAX as u64).map(meta).collect();
-        let manifest = Manifest { lease: u64::MAX, position: Position::default(), bytes: 1, hash: 1, segments };
+        let manifest = SnapshotManifest { lease: u64::MAX, position: Position::default(), bytes: 1, hash: 1, segments };
         let bytes = manifest.encode();
         assert!(bytes.len() < millpond_base::limits::MESSAGE_BYTES_MAX, "{}", bytes.len());
-        assert_eq!(Manifest::decode(&bytes).unwrap(), manifest);
+        assert_eq!(SnapshotManifest::decode(&bytes).unwrap(), manifest);
     }
 }

@@ -11,17 +11,17 @@ use std::sync::Arc;
 use millpond_base::limits;
 
 use super::WalOptions;
-use super::format::{Header, NoHeader, RECORDS_AT, VERSIONS};
-use crate::disk::{Disk, DiskFile, OpenMode, is_full, remove_if_there};
+use super::format::{WalFileHeader, HeaderError, RECORDS_AT, VERSIONS};
+use crate::disk::{Disk, DiskFile, OpenMode, is_full, remove_if_exists};
 use crate::error::{StorageError, io_error};
 
-pub(super) const FOLDER: &str = "wal";
-const NEW: &str = "wal/new";
+pub(super) const WAL_DIR: &str = "wal";
+const NEW_FILE: &str = "wal/new";
 const RESERVES: [&str; 2] = ["wal/reserve-1", "wal/reserve-2"];
 
 /// An open, preallocated file: in use, spare or reserve.
 #[derive(Debug)]
-pub(super) struct SegmentFile {
+pub(super) struct AllocatedFile {
     pub(super) name: String,
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) capacity: u64,
@@ -31,32 +31,32 @@ pub(super) struct SegmentFile {
 
 /// The spare files and the reserve.
 #[derive(Debug)]
-pub(super) struct Files {
+pub(super) struct FilePool {
     disk: Arc<dyn Disk>,
     options: WalOptions,
     next: u64,
-    spares: VecDeque<SegmentFile>,
-    reserves: Vec<SegmentFile>,
+    spares: VecDeque<AllocatedFile>,
+    reserves: Vec<AllocatedFile>,
 }
 
-impl Files {
+impl FilePool {
     /// Opens the directory and every `.seg` file in it, and reads their headers.
     pub(super) fn open(
         disk: Arc<dyn Disk>,
         options: WalOptions,
-    ) -> Result<(Self, Vec<(SegmentFile, Header)>), StorageError> {
-        disk.make_folder(FOLDER).map_err(io_error("create", FOLDER))?;
+    ) -> Result<(Self, Vec<(AllocatedFile, WalFileHeader)>), StorageError> {
+        disk.create_dir(WAL_DIR).map_err(io_error("create", WAL_DIR))?;
         // A killed process may have left renames that are not durable yet.
-        disk.sync_folder(FOLDER).map_err(io_error("sync", FOLDER))?;
+        disk.sync_dir(WAL_DIR).map_err(io_error("sync", WAL_DIR))?;
         let mut found = Vec::new();
         let mut next = 1;
-        for name in disk.list(FOLDER).map_err(io_error("list", FOLDER))? {
-            let path = format!("{FOLDER}/{name}");
+        for name in disk.list(WAL_DIR).map_err(io_error("list", WAL_DIR))? {
+            let path = format!("{WAL_DIR}/{name}");
             if let Some(number) = name.strip_suffix(".seg").and_then(|number| number.parse::<u64>().ok()) {
                 next = next.max(number + 1);
-                found.push(open_segment(&*disk, path)?);
-            } else if path == NEW {
-                disk.remove(NEW).map_err(io_error("remove", NEW))?;
+                found.push(open_wal_file(&*disk, path)?);
+            } else if path == NEW_FILE {
+                disk.remove(NEW_FILE).map_err(io_error("remove", NEW_FILE))?;
             }
         }
         let mut files = Self { disk, options, next, spares: VecDeque::new(), reserves: Vec::new() };
@@ -68,7 +68,7 @@ impl Files {
     }
 
     /// Opens an existing reserve file. Deletes it if its size or header is wrong.
-    fn open_reserve(&self, name: &str) -> Result<Option<SegmentFile>, StorageError> {
+    fn open_reserve(&self, name: &str) -> Result<Option<AllocatedFile>, StorageError> {
         let file = match self.disk.open(name, OpenMode::ReadWrite) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -76,11 +76,11 @@ impl Files {
         };
         let capacity = file.len().map_err(io_error("get the size of", name))?;
         let mut sector = [0; RECORDS_AT as usize];
-        let whole = capacity == self.options.reserve_bytes
+        let valid = capacity == self.options.reserve_bytes
             && file.read_at(0, &mut sector).is_ok()
-            && Header::decode(&sector).is_ok();
-        if whole {
-            return Ok(Some(SegmentFile { name: name.to_owned(), file, capacity, reserved: true }));
+            && WalFileHeader::decode(&sector).is_ok();
+        if valid {
+            return Ok(Some(AllocatedFile { name: name.to_owned(), file, capacity, reserved: true }));
         }
         self.disk.remove(name).map_err(io_error("remove", name))?;
         Ok(None)
@@ -92,18 +92,18 @@ impl Files {
     }
 
     /// Returns whether both reserve files are available.
-    pub(super) fn reserve_is_whole(&self) -> bool {
+    pub(super) fn reserve_is_complete(&self) -> bool {
         self.reserves.len() == RESERVES.len()
     }
 
-    pub(super) fn take(&mut self) -> Option<SegmentFile> {
+    pub(super) fn take(&mut self) -> Option<AllocatedFile> {
         self.spares.pop_front()
     }
 
     /// Returns a file for recovery that can hold `bytes` bytes of records: a spare, a new file, or a reserve file, even the last one.
     /// Returns `None` if the disk is full.
-    pub(super) fn take_room(&mut self, bytes: u64) -> Result<Option<SegmentFile>, StorageError> {
-        if RECORDS_AT + bytes <= self.options.segment_bytes && (!self.spares.is_empty() || self.add_spare()?) {
+    pub(super) fn take_for_recovery(&mut self, bytes: u64) -> Result<Option<AllocatedFile>, StorageError> {
+        if RECORDS_AT + bytes <= self.options.file_bytes && (!self.spares.is_empty() || self.add_spare()?) {
             return Ok(self.take());
         }
         self.take_reserve(bytes, 0)
@@ -111,7 +111,7 @@ impl Files {
 
     /// Durably renames a reserve file to a `.seg` name and returns it, if it can hold `bytes` bytes of records and at least `left` reserve
     /// files remain afterwards.
-    pub(super) fn take_reserve(&mut self, bytes: u64, left: usize) -> Result<Option<SegmentFile>, StorageError> {
+    pub(super) fn take_reserve(&mut self, bytes: u64, left: usize) -> Result<Option<AllocatedFile>, StorageError> {
         if self.reserves.len() <= left || RECORDS_AT + bytes > self.options.reserve_bytes {
             return Ok(None);
         }
@@ -124,8 +124,8 @@ impl Files {
     /// Creates a spare. Returns `false` if the disk is full.
     pub(super) fn add_spare(&mut self) -> Result<bool, StorageError> {
         let name = self.next_name();
-        let Some(file) = self.create(&name, self.options.segment_bytes)? else { return Ok(false) };
-        self.spares.push_back(SegmentFile { name, file, capacity: self.options.segment_bytes, reserved: false });
+        let Some(file) = self.create(&name, self.options.file_bytes)? else { return Ok(false) };
+        self.spares.push_back(AllocatedFile { name, file, capacity: self.options.file_bytes, reserved: false });
         Ok(true)
     }
 
@@ -134,7 +134,7 @@ impl Files {
         while let Some(name) = self.reserve_name() {
             let capacity = self.options.reserve_bytes;
             let Some(file) = self.create(name, capacity)? else { return Ok(false) };
-            self.reserves.push(SegmentFile { name: name.to_owned(), file, capacity, reserved: true });
+            self.reserves.push(AllocatedFile { name: name.to_owned(), file, capacity, reserved: true });
         }
         Ok(true)
     }
@@ -145,8 +145,8 @@ impl Files {
     }
 
     /// Takes back a file that is no longer needed. It becomes a spare or a reserve file, or is deleted.
-    pub(super) fn give_back(&mut self, mut file: SegmentFile) -> Result<(), StorageError> {
-        if file.capacity == self.options.segment_bytes && self.spares.len() < limits::WAL_SPARE_SEGMENTS_MAX {
+    pub(super) fn recycle(&mut self, mut file: AllocatedFile) -> Result<(), StorageError> {
+        if file.capacity == self.options.file_bytes && self.spares.len() < limits::WAL_SPARE_FILES_MAX {
             file.reserved = false;
             self.spares.push_back(file);
             return Ok(());
@@ -154,77 +154,77 @@ impl Files {
         let reserve = self.reserve_name().filter(|_| file.capacity == self.options.reserve_bytes);
         if let Some(name) = reserve {
             self.rename(&file.name, name)?;
-            self.reserves.push(SegmentFile { name: name.to_owned(), reserved: true, ..file });
+            self.reserves.push(AllocatedFile { name: name.to_owned(), reserved: true, ..file });
             return Ok(());
         }
         self.disk.remove(&file.name).map_err(io_error("remove", &file.name))?;
-        self.sync_folder()
+        self.sync_dir()
     }
 
-    pub(super) fn sync_folder(&self) -> Result<(), StorageError> {
-        self.disk.sync_folder(FOLDER).map_err(io_error("sync", FOLDER))
+    pub(super) fn sync_dir(&self) -> Result<(), StorageError> {
+        self.disk.sync_dir(WAL_DIR).map_err(io_error("sync", WAL_DIR))
     }
 
     fn next_name(&mut self) -> String {
         self.next += 1;
-        format!("{FOLDER}/{:08}.seg", self.next - 1)
+        format!("{WAL_DIR}/{:08}.seg", self.next - 1)
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), StorageError> {
         self.disk.rename(from, to).map_err(io_error("rename", from))?;
-        self.sync_folder()
+        self.sync_dir()
     }
 
     /// Creates a preallocated file with an empty header, synced before it gets its name. Returns `None` if the disk is full.
     fn create(&self, name: &str, capacity: u64) -> Result<Option<Arc<dyn DiskFile>>, StorageError> {
-        let made = self.disk.open(NEW, OpenMode::CreateNew).and_then(|file| {
+        let made = self.disk.open(NEW_FILE, OpenMode::CreateNew).and_then(|file| {
             file.allocate(capacity)?;
-            file.write_at(0, &[&Header::default().encode()])?;
+            file.write_at(0, &[&WalFileHeader::default().encode()])?;
             file.sync()?;
             Ok(file)
         });
         match made {
             Ok(file) => {
-                self.rename(NEW, name)?;
+                self.rename(NEW_FILE, name)?;
                 Ok(Some(file))
             }
             Err(error) if is_full(&error) => {
-                remove_if_there(&*self.disk, NEW).map_err(io_error("remove", NEW))?;
+                remove_if_exists(&*self.disk, NEW_FILE).map_err(io_error("remove", NEW_FILE))?;
                 Ok(None)
             }
-            Err(error) => Err(io_error("create", NEW)(error)),
+            Err(error) => Err(io_error("create", NEW_FILE)(error)),
         }
     }
 }
 
 /// Returns the newest generation in the directory, or 0 if nothing was ever written. Returns `None` if there are no WAL files, because the
 /// directory was emptied or its file system is not mounted.
-pub(super) fn newest(disk: &dyn Disk) -> Result<Option<u64>, StorageError> {
-    let mut newest = None;
-    for name in disk.list(FOLDER).map_err(io_error("list", FOLDER))? {
-        let path = format!("{FOLDER}/{name}");
+pub(super) fn newest_generation(disk: &dyn Disk) -> Result<Option<u64>, StorageError> {
+    let mut newest_generation = None;
+    for name in disk.list(WAL_DIR).map_err(io_error("list", WAL_DIR))? {
+        let path = format!("{WAL_DIR}/{name}");
         if name.ends_with(".seg") {
             // A damaged file could be the newest. Opening the WAL reports the damage.
-            let generation = open_segment(disk, path).map_or(u64::MAX, |(_, header)| header.generation);
-            newest = newest.max(Some(generation));
+            let generation = open_wal_file(disk, path).map_or(u64::MAX, |(_, header)| header.generation);
+            newest_generation = newest_generation.max(Some(generation));
         } else if RESERVES.contains(&path.as_str()) {
-            newest = newest.max(Some(0));
+            newest_generation = newest_generation.max(Some(0));
         }
     }
-    Ok(newest)
+    Ok(newest_generation)
 }
 
-fn open_segment(disk: &dyn Disk, name: String) -> Result<(SegmentFile, Header), StorageError> {
+fn open_wal_file(disk: &dyn Disk, name: String) -> Result<(AllocatedFile, WalFileHeader), StorageError> {
     let file = disk.open(&name, OpenMode::ReadWrite).map_err(io_error("open", &name))?;
     let capacity = file.len().map_err(io_error("get the size of", &name))?;
     let mut sector = [0; RECORDS_AT as usize];
     if capacity >= RECORDS_AT {
         file.read_at(0, &mut sector).map_err(io_error("read", &name))?;
     }
-    match Header::decode(&sector) {
-        Ok(header) => Ok((SegmentFile { name, file, capacity, reserved: false }, header)),
-        Err(NoHeader::Version(found)) => Err(StorageError::Version { file: name, found, read: VERSIONS.1 }),
-        Err(NoHeader::Damaged) => {
+    match WalFileHeader::decode(&sector) {
+        Ok(header) => Ok((AllocatedFile { name, file, capacity, reserved: false }, header)),
+        Err(HeaderError::Version(found)) => Err(StorageError::Version { file: name, found, read: VERSIONS.1 }),
+        Err(HeaderError::Damaged) => {
             let why = "its header does not match its checksum";
             Err(StorageError::Damaged { file: name, offset: 0, durable: RECORDS_AT, why })
         }

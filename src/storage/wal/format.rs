@@ -82,7 +82,7 @@ pub(super) struct WalPosition {
 
 /// The reason that a header cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum NoHeader {
+pub(super) enum HeaderError {
     Damaged,
     /// The header is valid but has an unsupported version.
     Version(u32),
@@ -90,7 +90,7 @@ pub(super) enum NoHeader {
 
 /// The header of a WAL file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Header {
+pub(super) struct WalFileHeader {
     /// 0 is encoded as the oldest supported version.
     pub(super) version: u32,
     pub(super) generation: u64,
@@ -100,7 +100,7 @@ pub(super) struct Header {
     pub(super) durable: u64,
 }
 
-impl Header {
+impl WalFileHeader {
     pub(super) fn encode(&self) -> [u8; RECORDS_AT as usize] {
         let mut sector = [0; RECORDS_AT as usize];
         sector[..8].copy_from_slice(HEADER_MAGIC);
@@ -116,14 +116,14 @@ impl Header {
         sector
     }
 
-    pub(super) fn decode(sector: &[u8]) -> Result<Self, NoHeader> {
+    pub(super) fn decode(sector: &[u8]) -> Result<Self, HeaderError> {
         let valid = sector.starts_with(HEADER_MAGIC) && u32_at(sector, 64) == sector.get(..HEADER_COVERED).map(crc32c);
         match u32_at(sector, 8) {
             Some(version) if valid && (VERSIONS.0..=VERSIONS.1).contains(&version) => {
-                Self::read(sector, version).ok_or(NoHeader::Damaged)
+                Self::read(sector, version).ok_or(HeaderError::Damaged)
             }
-            Some(version) if valid => Err(NoHeader::Version(version)),
-            Some(_) | None => Err(NoHeader::Damaged),
+            Some(version) if valid => Err(HeaderError::Version(version)),
+            Some(_) | None => Err(HeaderError::Damaged),
         }
     }
 
@@ -140,21 +140,21 @@ impl Header {
 
     /// Returns the initial value of the checksum chain.
     pub(super) fn chain(&self) -> u32 {
-        continued(crc32c_append(crc32c(&self.salt.to_le_bytes()), &self.generation.to_le_bytes()))
+        next_chain(crc32c_append(crc32c(&self.salt.to_le_bytes()), &self.generation.to_le_bytes()))
     }
 }
 
 /// Returns the chain value for the record that follows one with this checksum.
-pub(super) fn continued(checksum: u32) -> u32 {
+pub(super) fn next_chain(checksum: u32) -> u32 {
     if mutant!(GenerationIgnored) { 0 } else { checksum }
 }
 
 /// The replica that a record belongs to.
-pub(super) type Owner = (ShardId, ReplicaId);
+pub(super) type RaftLogId = (ShardId, ReplicaId);
 
 /// A decoded record, without an entry's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Item {
+pub(super) enum WalRecord {
     Mark { durable: WalPosition, first: u64 },
     Entry { index: Index, term: Term, kind: EntryKind },
     HardState(HardState),
@@ -164,7 +164,7 @@ pub(super) enum Item {
     Forget,
 }
 
-impl Item {
+impl WalRecord {
     /// Returns the size of the fixed payload, which is zero for an entry.
     pub(super) fn inline_bytes(&self) -> usize {
         match self {
@@ -201,15 +201,15 @@ impl Item {
 
 /// A record's position, with the salt and chain value needed to encode it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Slot {
-    pub(super) place: WalPosition,
+pub(super) struct RecordSlot {
+    pub(super) position: WalPosition,
     pub(super) salt: u64,
     pub(super) chain: u32,
 }
 
 /// Appends a record's header and fixed payload to `into`. An entry's `payload` is included in the checksum, but the caller must write it
 /// directly afterwards. Returns the chain value for the next record.
-pub(super) fn encode(into: &mut Vec<u8>, slot: Slot, owner: Owner, item: &Item, payload: &[u8]) -> u32 {
+pub(super) fn encode(into: &mut Vec<u8>, slot: RecordSlot, owner: RaftLogId, item: &WalRecord, payload: &[u8]) -> u32 {
     let inline = item.inline_bytes();
     let length =
         u32::try_from(inline + payload.len()).expect("a record fits in a WAL file, which is smaller than 4 GiB");
@@ -218,40 +218,40 @@ pub(super) fn encode(into: &mut Vec<u8>, slot: Slot, owner: Owner, item: &Item, 
     let (kind, entry_kind) = item.code();
     into.extend_from_slice(&[0; 4]);
     into.extend_from_slice(&length.to_le_bytes());
-    into.extend_from_slice(&slot.place.generation.to_le_bytes());
+    into.extend_from_slice(&slot.position.generation.to_le_bytes());
     into.extend_from_slice(&index.to_le_bytes());
     into.extend_from_slice(&term.to_le_bytes());
     into.extend_from_slice(&owner.1.0.to_le_bytes());
     into.extend_from_slice(&owner.0.0.to_le_bytes());
     into.extend_from_slice(&[kind, entry_kind, 0, 0]);
     match item {
-        Item::Mark { durable, first } => {
+        WalRecord::Mark { durable, first } => {
             into.extend_from_slice(MARK_MAGIC);
             into.extend_from_slice(&first.to_le_bytes());
-            into.extend_from_slice(&mark_check(slot.salt, slot.place, *durable, *first).to_le_bytes());
+            into.extend_from_slice(&mark_checksum(slot.salt, slot.position, *durable, *first).to_le_bytes());
         }
-        Item::HardState(state) => into.extend_from_slice(&vote_number(state).to_le_bytes()),
-        Item::Install { hard_state, .. } => {
+        WalRecord::HardState(state) => into.extend_from_slice(&vote_number(state).to_le_bytes()),
+        WalRecord::Install { hard_state, .. } => {
             into.extend_from_slice(&hard_state.term.0.to_le_bytes());
             into.extend_from_slice(&vote_number(hard_state).to_le_bytes());
             into.extend_from_slice(&hard_state.commit.0.to_le_bytes());
         }
-        Item::Entry { .. } | Item::Truncate { .. } | Item::Trim(_) | Item::Forget => {}
+        WalRecord::Entry { .. } | WalRecord::Truncate { .. } | WalRecord::Trim(_) | WalRecord::Forget => {}
     }
     let checksum = crc32c_append(crc32c_append(slot.chain, &into[start + 4..]), payload);
     put(into, start..start + 4, &checksum.to_le_bytes());
-    continued(checksum)
+    next_chain(checksum)
 }
 
 /// The first fields of a record, not yet verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct RecordHeader {
     pub(super) checksum: u32,
     pub(super) length: u32,
     pub(super) generation: u64,
 }
 
-impl Head {
+impl RecordHeader {
     /// Returns `None` if `bytes` is too short.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         Some(Self { checksum: u32_at(bytes, 0)?, length: u32_at(bytes, 4)?, generation: u64_at(bytes, 8)? })
@@ -259,47 +259,47 @@ impl Head {
 }
 
 /// Decodes a complete record. Returns `None` if its checksum does not continue `chain` or it is malformed.
-pub(super) fn decode(record: &[u8], chain: u32) -> Option<(Owner, Item)> {
-    let head = Head::decode(record)?;
-    let whole =
-        record.len() == RECORD_BYTES + head.length as usize && crc32c_append(chain, &record[4..]) == head.checksum;
-    whole.then_some(())?;
+pub(super) fn decode(record: &[u8], chain: u32) -> Option<(RaftLogId, WalRecord)> {
+    let header = RecordHeader::decode(record)?;
+    let valid =
+        record.len() == RECORD_BYTES + header.length as usize && crc32c_append(chain, &record[4..]) == header.checksum;
+    valid.then_some(())?;
     let (index, term) = (u64_at(record, 16)?, u64_at(record, 24)?);
     let owner = (ShardId(u32_at(record, 40)?), ReplicaId(u64_at(record, 32)?));
     let payload = &record[RECORD_BYTES..];
     let position = Position { index: Index(index), term: Term(term) };
     let item = match (record[44], record[45]) {
-        (1, 0) => Item::Mark { durable: WalPosition { generation: term, offset: index }, first: u64_at(payload, 8)? },
-        (2, kind) => Item::Entry { index: Index(index), term: Term(term), kind: entry_kind(kind)? },
+        (1, 0) => WalRecord::Mark { durable: WalPosition { generation: term, offset: index }, first: u64_at(payload, 8)? },
+        (2, kind) => WalRecord::Entry { index: Index(index), term: Term(term), kind: entry_kind(kind)? },
         (3, 0) => {
-            Item::HardState(HardState { term: Term(term), vote: vote(u64_at(payload, 0)?), commit: Index(index) })
+            WalRecord::HardState(HardState { term: Term(term), vote: vote(u64_at(payload, 0)?), commit: Index(index) })
         }
-        (4, 0) => Item::Truncate { from: Index(index) },
-        (5, 0) => Item::Trim(position),
+        (4, 0) => WalRecord::Truncate { from: Index(index) },
+        (5, 0) => WalRecord::Trim(position),
         (6, 0) => {
             let (term, commit) = (Term(u64_at(payload, 0)?), Index(u64_at(payload, 16)?));
-            Item::Install { at: position, hard_state: HardState { term, vote: vote(u64_at(payload, 8)?), commit } }
+            WalRecord::Install { at: position, hard_state: HardState { term, vote: vote(u64_at(payload, 8)?), commit } }
         }
-        (7, 0) => Item::Forget,
+        (7, 0) => WalRecord::Forget,
         _ => return None,
     };
-    let sized = matches!(item, Item::Entry { .. }) || payload.len() == item.inline_bytes();
+    let sized = matches!(item, WalRecord::Entry { .. }) || payload.len() == item.inline_bytes();
     sized.then_some((owner, item))
 }
 
 /// Decodes a mark using only its own checksum, not the chain, and returns the durable position that it records. `record` starts at a
 /// candidate mark.
-pub(super) fn decode_lone_mark(record: &[u8], salt: u64, place: WalPosition) -> Option<WalPosition> {
+pub(super) fn decode_unchained_mark(record: &[u8], salt: u64, position: WalPosition) -> Option<WalPosition> {
     let payload = record.get(RECORD_BYTES..RECORD_BYTES + MARK_PAYLOAD_BYTES)?;
     let durable = WalPosition { generation: u64_at(record, 24)?, offset: u64_at(record, 16)? };
     let own = payload.starts_with(MARK_MAGIC)
-        && Head::decode(record)?.generation == place.generation
-        && u32_at(payload, 16)? == mark_check(salt, place, durable, u64_at(payload, 8)?);
+        && RecordHeader::decode(record)?.generation == position.generation
+        && u32_at(payload, 16)? == mark_checksum(salt, position, durable, u64_at(payload, 8)?);
     own.then_some(durable)
 }
 
-fn mark_check(salt: u64, place: WalPosition, durable: WalPosition, first: u64) -> u32 {
-    [salt, place.generation, place.offset, durable.generation, durable.offset, first]
+fn mark_checksum(salt: u64, position: WalPosition, durable: WalPosition, first: u64) -> u32 {
+    [salt, position.generation, position.offset, durable.generation, durable.offset, first]
         .iter()
         .fold(0, |sum, number| crc32c_append(sum, &number.to_le_bytes()))
 }

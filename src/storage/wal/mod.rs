@@ -18,7 +18,7 @@ mod format;
 mod index;
 mod recover;
 mod scan;
-mod tend;
+mod maintenance;
 #[cfg(test)]
 mod tests;
 
@@ -27,14 +27,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond_base::entry::{Entry, HardState, Position, Recovered};
+use millpond_base::entry::{Entry, HardState, Position, RecoveredRaftLog};
 use millpond_base::id::{Index, ReplicaId, ShardId};
 use millpond_base::limits;
 use millpond_base::mutant;
 
-use self::files::{Files, SegmentFile};
-use self::format::{Header, Item, MARK_BYTES, Owner, RECORD_BYTES, RECORDS_AT, Slot, VERSIONS, WalPosition, encode};
-use self::index::{Location, LogIndex};
+use self::files::{FilePool, AllocatedFile};
+use self::format::{WalFileHeader, WalRecord, MARK_BYTES, RaftLogId, RECORD_BYTES, RECORDS_AT, RecordSlot, VERSIONS, WalPosition, encode};
+use self::index::{EntryLocation, WalIndex};
 use crate::disk::Disk;
 use crate::error::{StorageError, io_error};
 
@@ -46,9 +46,9 @@ const COPY_BYTES_MAX: usize = 1 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalOptions {
     /// The size of one WAL file. Must be less than 4 GiB.
-    pub segment_bytes: u64,
+    pub file_bytes: u64,
     /// The limit on the total size of the WAL files. Above half of it, shards that pin the oldest file are reported. Above the limit,
-    /// [`Tended::over`] is set. At 125% of it, [`Wal::can_take`] returns `false`.
+    /// [`MaintenanceReport::over_limit`] is set. At 125% of it, [`Wal::can_admit`] returns `false`.
     pub bytes_max: u64,
     /// The size of each of the two files reserved for a full disk. Must be less than a WAL file. To restart on a full disk, the last group
     /// must fit in one of them.
@@ -60,7 +60,7 @@ pub struct WalOptions {
 impl Default for WalOptions {
     fn default() -> Self {
         Self {
-            segment_bytes: limits::WAL_SEGMENT_BYTES,
+            file_bytes: limits::WAL_FILE_BYTES,
             bytes_max: limits::WAL_BYTES_MAX,
             reserve_bytes: limits::WAL_RESERVE_BYTES,
             pin_bytes_max: limits::WAL_PIN_BYTES_MAX,
@@ -76,16 +76,16 @@ impl WalOptions {
     pub fn validate(&self) -> Result<(), StorageError> {
         let least = RECORDS_AT + 8 * MARK_BYTES;
         let checks = [
-            (self.segment_bytes <= u64::from(u32::MAX), "file_bytes", self.segment_bytes, "it must be below 4 GiB"),
+            (self.file_bytes <= u64::from(u32::MAX), "file_bytes", self.file_bytes, "it must be below 4 GiB"),
             (self.reserve_bytes >= least, "reserve_bytes", self.reserve_bytes, "it must hold a few records"),
             (
-                self.reserve_bytes < self.segment_bytes,
+                self.reserve_bytes < self.file_bytes,
                 "reserve_bytes",
                 self.reserve_bytes,
                 "it must be less than file_bytes",
             ),
             (
-                self.bytes_max / 4 >= self.segment_bytes,
+                self.bytes_max / 4 >= self.file_bytes,
                 "bytes_max",
                 self.bytes_max,
                 "it must be at least four times file_bytes",
@@ -106,7 +106,7 @@ impl WalOptions {
 
 /// A change to one replica's Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LogOp {
+pub enum RaftLogOp {
     /// Removes the entries from `truncate_from` onwards, then appends `entries`, which must be contiguous and may be empty. Existing
     /// entries at or after the first new entry are always removed.
     Append {
@@ -131,7 +131,7 @@ pub enum LogOp {
 
 /// Statistics of one flush.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Flushed {
+pub struct FlushStats {
     /// Bytes written.
     pub bytes: u64,
     /// Records written, excluding marks.
@@ -144,18 +144,18 @@ pub struct Flushed {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryReport {
     /// The number of WAL files in use.
-    pub segments: usize,
+    pub files: usize,
     /// Records read, excluding marks.
     pub records: u64,
     /// Bytes of the last file's records that were rewritten and synced.
-    pub carried_bytes: u64,
+    pub rewritten_bytes: u64,
     /// The file and offset at which a torn tail was truncated. Nothing after it had been acknowledged.
-    pub cut: Option<(String, u64)>,
+    pub torn_tail: Option<(String, u64)>,
 }
 
 /// The space available for WAL writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Space {
+pub enum WalSpace {
     /// All writes are accepted.
     Ample,
     /// Only small consensus records are accepted. The node must refuse ingest and transfer leadership.
@@ -164,29 +164,29 @@ pub enum Space {
 
 /// The result of WAL maintenance.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tended {
+pub struct MaintenanceReport {
     /// The shards whose entries pin the oldest file while the WAL is above half of its limit, largest first. They should be sealed and
     /// trimmed.
     pub pinning: Vec<ShardId>,
     /// The WAL's size. See [`Wal::bytes`].
     pub bytes: u64,
     /// Whether the WAL exceeds its limit. If so, entries are no longer retained for absent replicas.
-    pub over: bool,
+    pub over_limit: bool,
     /// The number of files that were freed.
     pub recycled: usize,
-    pub space: Space,
+    pub space: WalSpace,
 }
 
 /// A WAL file in use. `end` and `chain` include records that are not flushed yet.
 #[derive(Debug)]
-struct Segment {
-    file: SegmentFile,
-    header: Header,
+struct WalFile {
+    file: AllocatedFile,
+    header: WalFileHeader,
     end: u64,
     chain: u32,
 }
 
-impl Segment {
+impl WalFile {
     fn remaining(&self) -> u64 {
         self.file.capacity.saturating_sub(self.end)
     }
@@ -194,7 +194,7 @@ impl Segment {
 
 /// The pending write to one WAL file.
 #[derive(Debug)]
-struct Group {
+struct PendingWrite {
     generation: u64,
     at: u64,
     /// Record headers, marks and short payloads.
@@ -208,7 +208,7 @@ enum WritePiece {
     Payload(Bytes),
 }
 
-impl Group {
+impl PendingWrite {
     fn new(generation: u64, at: u64) -> Self {
         Self { generation, at, scratch: Vec::new(), parts: Vec::new() }
     }
@@ -246,9 +246,9 @@ impl Group {
 
 /// The writes and index changes that wait for the next flush.
 #[derive(Debug, Default)]
-struct Pending {
-    groups: Vec<Group>,
-    changes: Vec<(Owner, Item, Location)>,
+struct PendingFlush {
+    groups: Vec<PendingWrite>,
+    changes: Vec<(RaftLogId, WalRecord, EntryLocation)>,
     /// The oldest needed generation, as written in the pending marks.
     first: u64,
 }
@@ -258,16 +258,16 @@ struct Pending {
 pub struct Wal {
     options: WalOptions,
     seed: u64,
-    files: Files,
+    files: FilePool,
     /// Oldest first. The last one is the tail, which receives new records.
-    segments: VecDeque<Segment>,
+    wal_files: VecDeque<WalFile>,
     /// The format version that new records require. A tail with an older version accepts no more records.
     version: u32,
     newest: u64,
-    index: LogIndex,
+    index: WalIndex,
     /// The last index of each Raft log, including pending changes.
-    ends: BTreeMap<Owner, Index>,
-    pending: Pending,
+    ends: BTreeMap<RaftLogId, Index>,
+    pending: PendingFlush,
     /// The oldest generation that is still needed.
     first: u64,
     /// The value of `first` in the latest durable mark or header.
@@ -295,11 +295,11 @@ impl Wal {
     ///
     /// # Errors
     /// Returns [`StorageError::Io`] if the directory cannot be read.
-    pub fn newest_on(disk: &dyn Disk) -> Result<Option<u64>, StorageError> {
-        files::newest(disk)
+    pub fn newest_generation_on(disk: &dyn Disk) -> Result<Option<u64>, StorageError> {
+        files::newest_generation(disk)
     }
 
-    /// Returns the newest generation. See [`Wal::newest_on`].
+    /// Returns the newest generation. See [`Wal::newest_generation_on`].
     pub fn newest(&self) -> u64 {
         self.newest
     }
@@ -315,20 +315,20 @@ impl Wal {
     ///
     /// # Panics
     /// Panics if the entries are not contiguous with the Raft log, or a trim goes beyond its end.
-    pub fn append(&mut self, shard: ShardId, replica: ReplicaId, op: LogOp) -> Result<(), StorageError> {
-        self.alive()?;
+    pub fn append(&mut self, shard: ShardId, replica: ReplicaId, op: RaftLogOp) -> Result<(), StorageError> {
+        self.check_not_poisoned()?;
         let owner = (shard, replica);
         let end = self.ends.get(&owner).copied().unwrap_or_default();
-        let (items, end) = items_of(op, end);
+        let (items, end) = records_of(op, end);
         let bytes: u64 = items.iter().map(|(item, payload)| record_bytes(item, payload)).sum();
         let records = items.into_iter().map(|(item, payload)| (owner, item, payload)).collect();
-        self.put(records, bytes <= limits::WAL_RESERVE_OP_BYTES_MAX)?;
+        self.queue_records(records, bytes <= limits::WAL_RESERVE_OP_BYTES_MAX)?;
         self.ends.insert(owner, end);
         Ok(())
     }
 
     /// Requires at least this format version for all later records. Older builds then refuse the data directory instead of misreading it.
-    pub fn need(&mut self, version: u32) {
+    pub fn require_version(&mut self, version: u32) {
         assert!(version <= VERSIONS.1, "unsupported WAL version {version}");
         self.version = self.version.max(version);
     }
@@ -338,8 +338,8 @@ impl Wal {
     /// # Errors
     /// The same as for [`Wal::append`].
     pub fn forget(&mut self, shard: ShardId, replica: ReplicaId) -> Result<(), StorageError> {
-        self.alive()?;
-        self.put(vec![((shard, replica), Item::Forget, Bytes::new())], true)?;
+        self.check_not_poisoned()?;
+        self.queue_records(vec![((shard, replica), WalRecord::Forget, Bytes::new())], true)?;
         self.ends.remove(&(shard, replica));
         Ok(())
     }
@@ -349,22 +349,22 @@ impl Wal {
     /// # Errors
     /// After [`StorageError::Io`], the state on disk is unknown and the process must exit. All later calls return
     /// [`StorageError::Poisoned`].
-    pub fn flush(&mut self) -> Result<Flushed, StorageError> {
-        self.alive()?;
+    pub fn flush(&mut self) -> Result<FlushStats, StorageError> {
+        self.check_not_poisoned()?;
         if self.pending.groups.is_empty() {
             assert!(self.pending.changes.is_empty(), "a queued record is not part of any pending write");
-            return Ok(Flushed::default());
+            return Ok(FlushStats::default());
         }
         let pending = std::mem::take(&mut self.pending);
         assert!(pending.first >= self.first_durable, "a mark must not need a WAL file that may already be recycled");
-        let mut flushed = Flushed { records: pending.changes.len() as u64, ..Flushed::default() };
+        let mut flushed = FlushStats { records: pending.changes.len() as u64, ..FlushStats::default() };
         for group in &pending.groups {
             let written = self.write(group);
-            flushed.bytes += self.poisoning(written)?;
+            flushed.bytes += self.poison_on_error(written)?;
             flushed.syncs += 1;
         }
         for (owner, item, location) in &pending.changes {
-            if let (Item::Truncate { from }, Some(log)) = (item, self.index.get(*owner)) {
+            if let (WalRecord::Truncate { from }, Some(log)) = (item, self.index.get(*owner)) {
                 let trimmed = log.trimmed.index;
                 assert!(*from > trimmed, "cannot truncate from {from}: entries through {trimmed} are in a snapshot");
             }
@@ -379,27 +379,27 @@ impl Wal {
     ///
     /// # Errors
     /// Returns [`StorageError::Damaged`] if an entry is corrupt, or an error of [`Wal::flush`].
-    pub fn load(&mut self, shard: ShardId, replica: ReplicaId) -> Result<Recovered, StorageError> {
+    pub fn load(&mut self, shard: ShardId, replica: ReplicaId) -> Result<RecoveredRaftLog, StorageError> {
         self.flush()?;
         let owner = (shard, replica);
-        let Some(log) = self.index.get(owner) else { return Ok(Recovered::default()) };
+        let Some(log) = self.index.get(owner) else { return Ok(RecoveredRaftLog::default()) };
         let expected = log.last().0 - log.trimmed.index.0;
         assert_eq!(log.entries.len() as u64, expected, "the Raft log of {shard}, replica {replica}, has a gap");
         let mut hard_state = log.hard_state;
         hard_state.commit = hard_state.commit.clamp(log.trimmed.index, log.last());
         let entries = log.entries.iter().map(|(index, location)| self.read_entry(owner, Index(*index), location));
-        Ok(Recovered { hard_state, trimmed: log.trimmed, entries: entries.collect::<Result<_, _>>()? })
+        Ok(RecoveredRaftLog { hard_state, trimmed: log.trimmed, entries: entries.collect::<Result<_, _>>()? })
     }
 
     /// Reads and verifies the durable entries `from..to` of the shard's newest replica. Returns at least one entry, and stops once the
     /// payloads reach `bytes_max`.
     ///
     /// # Errors
-    /// Returns [`StorageError::NotHeld`] if entry `from` is not in the WAL, and [`StorageError::Damaged`] if an entry is corrupt.
+    /// Returns [`StorageError::EntryUnavailable`] if entry `from` is not in the WAL, and [`StorageError::Damaged`] if an entry is corrupt.
     pub fn read(&self, shard: ShardId, from: Index, to: Index, bytes_max: usize) -> Result<Vec<Entry>, StorageError> {
-        self.alive()?;
+        self.check_not_poisoned()?;
         let newest = self.index.iter().filter(|(owner, _)| owner.0 == shard).last();
-        let not_held = |replica| StorageError::NotHeld { shard, replica, index: from };
+        let not_held = |replica| StorageError::EntryUnavailable { shard, replica, index: from };
         let (owner, log) = newest.ok_or_else(|| not_held(ReplicaId(0)))?;
         let mut entries = Vec::new();
         let mut bytes = 0;
@@ -424,95 +424,95 @@ impl Wal {
 
     /// Returns the total size of the WAL files in use, excluding spares and the reserve.
     pub fn bytes(&self) -> u64 {
-        self.segments.iter().map(|segment| segment.file.capacity).sum()
+        self.wal_files.iter().map(|wal_file| wal_file.file.capacity).sum()
     }
 
-    /// Returns the available space, as of the last [`Wal::tend`].
-    pub fn space(&self) -> Space {
-        if self.can_take(0) { Space::Ample } else { Space::ReserveOnly }
+    /// Returns the available space, as of the last [`Wal::maintenance`].
+    pub fn space(&self) -> WalSpace {
+        if self.can_admit(0) { WalSpace::Ample } else { WalSpace::ReserveOnly }
     }
 
     /// Returns whether `bytes` more bytes of entries can be admitted. They must fit in existing files with an eighth of a file to spare,
     /// the reserve must be unused, and the WAL must stay within 125% of its limit.
-    pub fn can_take(&self, bytes: u64) -> bool {
-        let room = self.ample_bytes().saturating_sub(self.options.segment_bytes / 8);
+    pub fn can_admit(&self, bytes: u64) -> bool {
+        let free = self.free_bytes().saturating_sub(self.options.file_bytes / 8);
         let bound = self.options.bytes_max.saturating_add(self.options.bytes_max / 4);
-        self.alive().is_ok()
-            && self.files.reserve_is_whole()
-            && bytes.saturating_add(MARK_BYTES) <= room
+        self.check_not_poisoned().is_ok()
+            && self.files.reserve_is_complete()
+            && bytes.saturating_add(MARK_BYTES) <= free
             && self.bytes().saturating_add(bytes) <= bound
     }
 
     /// Returns the free bytes in the tail and the spares, excluding the reserve.
-    fn ample_bytes(&self) -> u64 {
-        let tail = self.segments.back().filter(|tail| !tail.file.reserved).map_or(0, Segment::remaining);
+    fn free_bytes(&self) -> u64 {
+        let tail = self.wal_files.back().filter(|tail| !tail.file.reserved).map_or(0, WalFile::remaining);
         let spare = |capacity: u64| capacity.saturating_sub(RECORDS_AT + MARK_BYTES);
         tail + self.files.capacities().map(spare).sum::<u64>()
     }
 
-    fn alive(&self) -> Result<(), StorageError> {
+    fn check_not_poisoned(&self) -> Result<(), StorageError> {
         if self.poisoned { Err(StorageError::Poisoned) } else { Ok(()) }
     }
 
     /// Poisons the WAL if `outcome` is an error, because the state on disk is then unknown.
-    fn poisoning<T>(&mut self, outcome: Result<T, StorageError>) -> Result<T, StorageError> {
+    fn poison_on_error<T>(&mut self, outcome: Result<T, StorageError>) -> Result<T, StorageError> {
         self.poisoned |= outcome.is_err();
         outcome
     }
 
-    fn write(&self, group: &Group) -> Result<u64, StorageError> {
-        let segment = self.segment(group.generation).expect("a pending write targets a WAL file in use");
+    fn write(&self, group: &PendingWrite) -> Result<u64, StorageError> {
+        let wal_file = self.wal_file(group.generation).expect("a pending write targets a WAL file in use");
         let slices = group.slices();
         let bytes: u64 = slices.iter().map(|slice| slice.len() as u64).sum();
-        assert_eq!(group.at + bytes, segment.end, "a write must contain every record queued for its WAL file");
-        assert!(group.at == 0 || group.at >= segment.header.durable, "a write must not overwrite durable records");
-        let name = &segment.file.name;
+        assert_eq!(group.at + bytes, wal_file.end, "a write must contain every record queued for its WAL file");
+        assert!(group.at == 0 || group.at >= wal_file.header.durable, "a write must not overwrite durable records");
+        let name = &wal_file.file.name;
         if mutant!(AckBeforeSync) {
-            self.segments.iter().try_for_each(|segment| segment.file.file.sync()).map_err(io_error("sync", name))?;
+            self.wal_files.iter().try_for_each(|wal_file| wal_file.file.file.sync()).map_err(io_error("sync", name))?;
         }
-        segment.file.file.write_at(group.at, &slices).map_err(io_error("write", name))?;
+        wal_file.file.file.write_at(group.at, &slices).map_err(io_error("write", name))?;
         if !mutant!(AckBeforeSync) {
-            segment.file.file.sync().map_err(io_error("sync", name))?;
+            wal_file.file.file.sync().map_err(io_error("sync", name))?;
         }
         Ok(bytes)
     }
 
-    fn segment(&self, generation: u64) -> Option<&Segment> {
-        let at = self.segments.binary_search_by_key(&generation, |segment| segment.header.generation).ok()?;
-        self.segments.get(at)
+    fn wal_file(&self, generation: u64) -> Option<&WalFile> {
+        let at = self.wal_files.binary_search_by_key(&generation, |wal_file| wal_file.header.generation).ok()?;
+        self.wal_files.get(at)
     }
 
-    fn read_entry(&self, owner: Owner, index: Index, location: &Location) -> Result<Entry, StorageError> {
-        let segment = self.segment(location.generation).expect("a WAL file with live entries is never freed");
+    fn read_entry(&self, owner: RaftLogId, index: Index, location: &EntryLocation) -> Result<Entry, StorageError> {
+        let wal_file = self.wal_file(location.generation).expect("a WAL file with live entries is never freed");
         let offset = u64::from(location.offset);
-        let read = scan::read_record(&segment.file, offset, location.length, location.chain);
-        match read.map_err(io_error("read", &segment.file.name))? {
-            Some((record, of, Item::Entry { index: found, term, kind })) if of == owner && found == index => {
+        let read = scan::read_record(&wal_file.file, offset, location.length, location.chain);
+        match read.map_err(io_error("read", &wal_file.file.name))? {
+            Some((record, of, WalRecord::Entry { index: found, term, kind })) if of == owner && found == index => {
                 Ok(Entry { index, term, kind, payload: Bytes::from(record).slice(RECORD_BYTES..) })
             }
             Some(_) | None => {
-                let (file, durable) = (segment.file.name.clone(), segment.end);
+                let (file, durable) = (wal_file.file.name.clone(), wal_file.end);
                 Err(StorageError::Damaged { file, offset, durable, why: "an entry does not match its checksum" })
             }
         }
     }
 
     /// Queues either all of the records or none of them.
-    fn put(&mut self, records: Vec<(Owner, Item, Bytes)>, small: bool) -> Result<(), StorageError> {
+    fn queue_records(&mut self, records: Vec<(RaftLogId, WalRecord, Bytes)>, small: bool) -> Result<(), StorageError> {
         let sizes: Vec<u64> = records.iter().map(|(_, item, payload)| record_bytes(item, payload)).collect();
-        match self.make_room(&sizes, small) {
+        match self.allocate_space(&sizes, small) {
             Err(error @ (StorageError::Full { .. } | StorageError::TooLarge { .. })) => return Err(error),
-            made => self.poisoning(made)?,
+            made => self.poison_on_error(made)?,
         }
         for ((owner, item, payload), bytes) in records.into_iter().zip(sizes) {
-            self.place(owner, item, payload, bytes, small);
+            self.queue_record(owner, item, payload, bytes, small);
         }
         Ok(())
     }
 
     /// Allocates files until records of these sizes can be written in sequence.
-    fn make_room(&mut self, sizes: &[u64], small: bool) -> Result<(), StorageError> {
-        let bytes_max = self.options.segment_bytes - RECORDS_AT - MARK_BYTES;
+    fn allocate_space(&mut self, sizes: &[u64], small: bool) -> Result<(), StorageError> {
+        let bytes_max = self.options.file_bytes - RECORDS_AT - MARK_BYTES;
         if let Some(bytes) = sizes.iter().copied().find(|bytes| *bytes > bytes_max) {
             return Err(StorageError::TooLarge { bytes, bytes_max });
         }
@@ -523,7 +523,7 @@ impl Wal {
             let bytes = sizes.iter().sum::<u64>();
             let reserve = if small { self.files.take_reserve(MARK_BYTES + bytes, 1)? } else { None };
             let Some(file) = reserve else { return Err(StorageError::Full { bytes }) };
-            self.roll(file);
+            self.rotate(file);
         }
         Ok(())
     }
@@ -531,7 +531,7 @@ impl Wal {
     /// Returns whether records of these sizes fit in the tail and the spares. Must mirror `place`.
     fn fits(&self, sizes: &[u64], small: bool) -> bool {
         let mut spares = self.files.capacities();
-        let mut remaining = self.open_bytes(small);
+        let mut remaining = self.tail_free_bytes(small);
         for bytes in sizes {
             while *bytes > remaining {
                 let Some(capacity) = spares.next() else { return false };
@@ -543,9 +543,9 @@ impl Wal {
     }
 
     /// Returns the record bytes that the tail can accept, allowing for a leading mark. A reserve file accepts only small changes.
-    fn open_bytes(&self, small: bool) -> u64 {
-        let takes = |tail: &&Segment| tail.header.version >= self.version && (small || !tail.file.reserved);
-        let Some(tail) = self.segments.back().filter(takes) else { return 0 };
+    fn tail_free_bytes(&self, small: bool) -> u64 {
+        let takes = |tail: &&WalFile| tail.header.version >= self.version && (small || !tail.file.reserved);
+        let Some(tail) = self.wal_files.back().filter(takes) else { return 0 };
         tail.remaining().saturating_sub(if self.group_is_open() { 0 } else { MARK_BYTES })
     }
 
@@ -553,27 +553,27 @@ impl Wal {
         !self.pending.groups.is_empty()
     }
 
-    fn place(&mut self, owner: Owner, item: Item, payload: Bytes, bytes: u64, small: bool) {
-        while bytes > self.open_bytes(small) {
+    fn queue_record(&mut self, owner: RaftLogId, item: WalRecord, payload: Bytes, bytes: u64, small: bool) {
+        while bytes > self.tail_free_bytes(small) {
             let file = self.files.take().expect("space was allocated beforehand");
-            self.roll(file);
+            self.rotate(file);
         }
         if !self.group_is_open() {
             self.open_group();
         }
-        self.record(owner, item, payload);
+        self.encode_record(owner, item, payload);
     }
 
     /// Makes `file` the new tail and queues its header and first mark.
-    fn roll(&mut self, file: SegmentFile) {
+    fn rotate(&mut self, file: AllocatedFile) {
         let previous = self.end();
         assert!(previous.generation <= self.newest, "WAL generations must increase");
         assert!(file.capacity >= RECORDS_AT + MARK_BYTES, "a WAL file must have space for its header and a mark");
         self.newest += 1;
-        if self.segments.is_empty() {
+        if self.wal_files.is_empty() {
             self.first = self.newest;
         }
-        let header = Header {
+        let header = WalFileHeader {
             version: self.version,
             generation: self.newest,
             salt: salt(self.seed, self.newest),
@@ -581,14 +581,14 @@ impl Wal {
             previous,
             durable: RECORDS_AT,
         };
-        let mut group = Group::new(self.newest, 0);
+        let mut group = PendingWrite::new(self.newest, 0);
         group.scratch.extend_from_slice(&header.encode());
         group.push_scratch(0);
         if !self.group_is_open() {
             self.pending.first = self.first;
         }
         self.pending.groups.push(group);
-        self.segments.push_back(Segment { file, header, end: RECORDS_AT, chain: header.chain() });
+        self.wal_files.push_back(WalFile { file, header, end: RECORDS_AT, chain: header.chain() });
         self.mark(previous);
     }
 
@@ -597,52 +597,52 @@ impl Wal {
         assert!(!self.group_is_open(), "a WAL file gets at most one write per flush");
         let end = self.end();
         self.pending.first = self.first;
-        self.pending.groups.push(Group::new(end.generation, end.offset));
+        self.pending.groups.push(PendingWrite::new(end.generation, end.offset));
         self.mark(end);
     }
 
     /// Returns the end of the WAL, including pending records.
     fn end(&self) -> WalPosition {
-        let place = |tail: &Segment| WalPosition { generation: tail.header.generation, offset: tail.end };
-        self.segments.back().map_or_else(WalPosition::default, place)
+        let position = |tail: &WalFile| WalPosition { generation: tail.header.generation, offset: tail.end };
+        self.wal_files.back().map_or_else(WalPosition::default, position)
     }
 
     fn mark(&mut self, durable: WalPosition) {
         let first = self.pending.first;
         assert!(first <= self.end().generation, "a mark must not declare the tail of the WAL unneeded");
-        self.record((ShardId(0), ReplicaId(0)), Item::Mark { durable, first }, Bytes::new());
+        self.encode_record((ShardId(0), ReplicaId(0)), WalRecord::Mark { durable, first }, Bytes::new());
     }
 
     /// Encodes one record at the end of the tail, into the open group.
-    fn record(&mut self, owner: Owner, item: Item, payload: Bytes) {
-        let place = self.end();
-        let tail = self.segments.back_mut().expect("a group is open");
+    fn encode_record(&mut self, owner: RaftLogId, item: WalRecord, payload: Bytes) {
+        let position = self.end();
+        let tail = self.wal_files.back_mut().expect("a group is open");
         let group = self.pending.groups.last_mut().expect("a group is open");
         let chain = tail.chain;
         let length = record_bytes(&item, &payload);
-        assert_eq!(group.generation, place.generation, "the open group must belong to the tail of the WAL");
+        assert_eq!(group.generation, position.generation, "the open group must belong to the tail of the WAL");
         assert!(tail.end + length <= tail.file.capacity, "a record must fit in the preallocated WAL file");
         let from = group.scratch.len();
-        let slot = Slot { place, salt: tail.header.salt, chain };
+        let slot = RecordSlot { position, salt: tail.header.salt, chain };
         tail.chain = encode(&mut group.scratch, slot, owner, &item, &payload);
         tail.end += length;
         group.push_scratch(from);
         if !payload.is_empty() {
             group.push_payload(payload);
         }
-        if !matches!(item, Item::Mark { .. }) {
-            self.pending.changes.push((owner, item, locate(place, length, chain, &item)));
+        if !matches!(item, WalRecord::Mark { .. }) {
+            self.pending.changes.push((owner, item, locate(position, length, chain, &item)));
         }
     }
 }
 
-fn locate(place: WalPosition, length: u64, chain: u32, item: &Item) -> Location {
+fn locate(position: WalPosition, length: u64, chain: u32, item: &WalRecord) -> EntryLocation {
     let narrow = |number| u32::try_from(number).expect("a WAL file is smaller than 4 GiB");
-    let term = if let Item::Entry { term, .. } = item { *term } else { Default::default() };
-    Location { generation: place.generation, term, offset: narrow(place.offset), length: narrow(length), chain }
+    let term = if let WalRecord::Entry { term, .. } = item { *term } else { Default::default() };
+    EntryLocation { generation: position.generation, term, offset: narrow(position.offset), length: narrow(length), chain }
 }
 
-fn record_bytes(item: &Item, payload: &Bytes) -> u64 {
+fn record_bytes(item: &WalRecord, payload: &Bytes) -> u64 {
     (RECORD_BYTES + item.inline_bytes() + payload.len()) as u64
 }
 
@@ -656,26 +656,26 @@ fn salt(seed: u64, generation: u64) -> u64 {
 
 /// Converts a change to WAL records and returns them with the Raft log's new last index. The hard state comes first, so that recovery never
 /// finds entries of a term that the hard state does not know.
-fn items_of(op: LogOp, end: Index) -> (Vec<(Item, Bytes)>, Index) {
+fn records_of(op: RaftLogOp, end: Index) -> (Vec<(WalRecord, Bytes)>, Index) {
     let bare = |item| (item, Bytes::new());
     match op {
-        LogOp::Append { truncate_from, entries, hard_state } => {
-            let mut items: Vec<_> = hard_state.map(|state| bare(Item::HardState(state))).into_iter().collect();
+        RaftLogOp::Append { truncate_from, entries, hard_state } => {
+            let mut items: Vec<_> = hard_state.map(|state| bare(WalRecord::HardState(state))).into_iter().collect();
             let first = entries.first().map(|entry| entry.index);
             let cut = truncate_from.into_iter().chain(first).min().filter(|from| *from <= end);
-            items.extend(cut.map(|from| bare(Item::Truncate { from })));
+            items.extend(cut.map(|from| bare(WalRecord::Truncate { from })));
             let mut end = cut.map_or(end, |from| Index(from.0.saturating_sub(1)));
             for Entry { index, term, kind, payload } in entries {
                 assert_eq!(index.0, end.0 + 1, "appended entries must be contiguous with the Raft log");
                 end = index;
-                items.push((Item::Entry { index, term, kind }, payload));
+                items.push((WalRecord::Entry { index, term, kind }, payload));
             }
             (items, end)
         }
-        LogOp::Trim { through } => {
+        RaftLogOp::Trim { through } => {
             assert!(through.index <= end, "cannot trim through {through:?}: the Raft log ends at {end}");
-            (vec![bare(Item::Trim(through))], end)
+            (vec![bare(WalRecord::Trim(through))], end)
         }
-        LogOp::Install { at, hard_state } => (vec![bare(Item::Install { at, hard_state })], at.index),
+        RaftLogOp::Install { at, hard_state } => (vec![bare(WalRecord::Install { at, hard_state })], at.index),
     }
 }

@@ -11,20 +11,20 @@ use std::sync::Arc;
 use millpond_base::id::Index;
 use millpond_base::mutant;
 
-use super::files::{FOLDER, Files, SegmentFile};
-use super::format::{Header, Item, RECORDS_AT, Slot, VERSIONS, WalPosition, encode};
-use super::index::{Location, LogIndex};
-use super::scan::{Found, Scanner};
-use super::{Pending, RecoveryReport, Segment, Wal, WalOptions, locate, salt};
+use super::files::{WAL_DIR, FilePool, AllocatedFile};
+use super::format::{WalFileHeader, WalRecord, RECORDS_AT, RecordSlot, VERSIONS, WalPosition, encode};
+use super::index::{EntryLocation, WalIndex};
+use super::scan::{ScannedRecord, WalScanner};
+use super::{PendingFlush, RecoveryReport, WalFile, Wal, WalOptions, locate, salt};
 use crate::disk::Disk;
 use crate::error::{StorageError, io_error};
 
-const BROKEN: &str = "the chain of record checksums is broken";
+const BROKEN_CHAIN: &str = "the chain of record checksums is broken";
 const BAD_GENERATIONS: &str = "its generation numbers are inconsistent";
 
 pub(super) fn open(disk: Arc<dyn Disk>, options: WalOptions, seed: u64) -> Result<(Wal, RecoveryReport), StorageError> {
-    let (mut files, found) = Files::open(disk, options)?;
-    let mut by_generation: BTreeMap<u64, (SegmentFile, Header)> = BTreeMap::new();
+    let (mut files, found) = FilePool::open(disk, options)?;
+    let mut by_generation: BTreeMap<u64, (AllocatedFile, WalFileHeader)> = BTreeMap::new();
     let mut unused = Vec::new();
     for (file, header) in found {
         if header.generation == 0 {
@@ -33,53 +33,53 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: WalOptions, seed: u64) -> Resul
             by_generation.insert(header.generation, (file, header));
         }
     }
-    let mut replay = Replay::default();
-    let mut segments = VecDeque::new();
+    let mut replay = WalReplay::default();
+    let mut wal_files = VecDeque::new();
     let mut newest = by_generation.last_key_value().map(|(generation, _)| *generation);
     if mutant!(GenerationIgnored) {
         newest = by_generation.iter().max_by_key(|(_, (file, _))| &file.name).map(|(generation, _)| *generation);
     }
     if let Some((file, header)) = newest.and_then(|newest| by_generation.remove(&newest)) {
-        let tail = Tail::measure(file, header, &mut replay.report)?;
-        let (mut chain, doubtful) = chain(&mut by_generation, &tail)?;
+        let tail = RecoveredTail::scan(file, header, &mut replay.report)?;
+        let (mut chain, retained) = chain(&mut by_generation, &tail)?;
         for (file, header, end) in chain.drain(..) {
-            replay.whole(&file, header, end)?;
-            segments.push_back(Segment { file, header, end, chain: 0 });
+            replay.replay_file(&file, header, end)?;
+            wal_files.push_back(WalFile { file, header, end, chain: 0 });
         }
         write_header(&tail.file, &tail.header)?;
         unused.extend(by_generation.into_values().map(|(file, _)| file));
-        unused.drain(..).try_for_each(|file| files.give_back(file))?;
-        unused = doubtful;
-        let (old, new) = replay.carry(&mut files, options, tail, seed)?;
-        segments.extend(old);
-        segments.push_back(new);
+        unused.drain(..).try_for_each(|file| files.recycle(file))?;
+        unused = retained;
+        let (old, new) = replay.replay_tail(&mut files, options, tail, seed)?;
+        wal_files.extend(old);
+        wal_files.push_back(new);
     }
-    unused.into_iter().try_for_each(|file| files.give_back(file))?;
-    let is_ordered = segments.iter().map(|segment| segment.header.generation).is_sorted();
+    unused.into_iter().try_for_each(|file| files.recycle(file))?;
+    let is_ordered = wal_files.iter().map(|wal_file| wal_file.header.generation).is_sorted();
     assert!(is_ordered, "recovered WAL files must be in generation order");
-    let Replay { index, mut report } = replay;
-    report.segments = segments.len();
+    let WalReplay { index, mut report } = replay;
+    report.files = wal_files.len();
     let ends = index.iter().map(|(owner, log)| (owner, log.last())).collect();
-    let (newest, first) = segments.back().map_or((0, 0), |tail| (tail.header.generation, tail.header.first));
-    let pending = Pending::default();
+    let (newest, first) = wal_files.back().map_or((0, 0), |tail| (tail.header.generation, tail.header.first));
+    let pending = PendingFlush::default();
     let (first_durable, poisoned) = (first, false);
-    let version = segments.back().map_or(VERSIONS.0, |tail| tail.header.version);
+    let version = wal_files.back().map_or(VERSIONS.0, |tail| tail.header.version);
     let mut wal =
-        Wal { options, seed, files, segments, version, newest, index, ends, pending, first, first_durable, poisoned };
-    wal.prepare()?;
+        Wal { options, seed, files, wal_files, version, newest, index, ends, pending, first, first_durable, poisoned };
+    wal.preallocate()?;
     Ok((wal, report))
 }
 
 /// A WAL file before the tail, with the end offset of its records.
-type Whole = (SegmentFile, Header, u64);
+type CompleteFile = (AllocatedFile, WalFileHeader, u64);
 
 /// Returns the needed files before the tail, oldest first, and the files that are unneeded only according to a mark that may not be
 /// durable. The latter must be kept until the new tail's header is durable, but may already be gone.
 fn chain(
-    files: &mut BTreeMap<u64, (SegmentFile, Header)>,
-    tail: &Tail,
-) -> Result<(Vec<Whole>, Vec<SegmentFile>), StorageError> {
-    let (mut chain, mut doubtful) = (Vec::new(), Vec::new());
+    files: &mut BTreeMap<u64, (AllocatedFile, WalFileHeader)>,
+    tail: &RecoveredTail,
+) -> Result<(Vec<CompleteFile>, Vec<AllocatedFile>), StorageError> {
+    let (mut chain, mut retained) = (Vec::new(), Vec::new());
     let mut previous = tail.header.previous;
     while previous.generation >= tail.first_durable && previous.generation != 0 {
         let generation = previous.generation;
@@ -91,21 +91,21 @@ fn chain(
                     return Err(bad_generations(&file));
                 }
                 previous = header.previous;
-                if needed { chain.push((file, header, end)) } else { doubtful.push(file) }
+                if needed { chain.push((file, header, end)) } else { retained.push(file) }
             }
-            None if needed => return Err(StorageError::Missing { folder: FOLDER, generation }),
+            None if needed => return Err(StorageError::Missing { dir: WAL_DIR, generation }),
             None => break,
         }
     }
     chain.reverse();
-    Ok((chain, doubtful))
+    Ok((chain, retained))
 }
 
 /// The last file of the chain, after its records were scanned.
 #[derive(Debug)]
-struct Tail {
-    file: SegmentFile,
-    header: Header,
+struct RecoveredTail {
+    file: AllocatedFile,
+    header: WalFileHeader,
     /// The end of its valid records.
     end: u64,
     /// The file is known to be durable up to this offset.
@@ -116,13 +116,13 @@ struct Tail {
     first_durable: u64,
 }
 
-impl Tail {
+impl RecoveredTail {
     /// Scans the last file. A break in the chain is corruption if it is below the durable offset, and a torn tail otherwise.
-    fn measure(file: SegmentFile, header: Header, report: &mut RecoveryReport) -> Result<Self, StorageError> {
-        let mut scanner = Scanner::new(&file, header);
+    fn scan(file: AllocatedFile, header: WalFileHeader, report: &mut RecoveryReport) -> Result<Self, StorageError> {
+        let mut scanner = WalScanner::new(&file, header);
         let (mut durable, mut first, mut first_durable) = (header.durable, header.first, header.first);
         while let Some(found) = scanner.next()? {
-            if let Item::Mark { durable: named, first: needed } = found.item {
+            if let WalRecord::Mark { durable: named, first: needed } = found.item {
                 // The previous group's mark is durable, because this group was started only after it was synced.
                 first_durable = first;
                 first = first.max(needed);
@@ -136,11 +136,11 @@ impl Tail {
         }
         let end = scanner.at();
         if scanner.ends_torn()? {
-            report.cut = Some((file.name.clone(), end));
+            report.torn_tail = Some((file.name.clone(), end));
         }
         durable = durable.max(scanner.durable_beyond()?);
         if end < durable {
-            return Err(StorageError::Damaged { file: file.name.clone(), offset: end, durable, why: BROKEN });
+            return Err(StorageError::Damaged { file: file.name.clone(), offset: end, durable, why: BROKEN_CHAIN });
         }
         Ok(Self { file, header, end, durable, first, first_durable })
     }
@@ -148,63 +148,63 @@ impl Tail {
 
 /// The state that replay builds up.
 #[derive(Debug, Default)]
-struct Replay {
-    index: LogIndex,
+struct WalReplay {
+    index: WalIndex,
     report: RecoveryReport,
 }
 
-impl Replay {
-    fn apply(&mut self, found: &Found, location: Location) {
+impl WalReplay {
+    fn apply(&mut self, found: &ScannedRecord, location: EntryLocation) {
         if mutant!(TruncateIgnored) {
             let log = self.index.get(found.owner);
             let held = |index: Index| log.is_some_and(|log| log.entries.contains_key(&index.0));
-            let again = matches!(found.item, Item::Entry { index, .. } if held(index));
-            if again || matches!(found.item, Item::Truncate { .. }) {
+            let again = matches!(found.item, WalRecord::Entry { index, .. } if held(index));
+            if again || matches!(found.item, WalRecord::Truncate { .. }) {
                 return;
             }
         }
-        if !matches!(found.item, Item::Mark { .. }) {
+        if !matches!(found.item, WalRecord::Mark { .. }) {
             self.report.records += 1;
             self.index.apply(found.owner, &found.item, location);
         }
     }
 
     /// Replays a file up to `end`. Everything below `end` was durable.
-    fn whole(&mut self, file: &SegmentFile, header: Header, end: u64) -> Result<(), StorageError> {
-        let mut scanner = Scanner::new(file, header);
+    fn replay_file(&mut self, file: &AllocatedFile, header: WalFileHeader, end: u64) -> Result<(), StorageError> {
+        let mut scanner = WalScanner::new(file, header);
         while scanner.at() < end {
             let Some(found) = scanner.next()? else { break };
-            let place = WalPosition { generation: header.generation, offset: found.offset };
-            self.apply(&found, locate(place, u64::from(found.length), found.chain, &found.item));
+            let position = WalPosition { generation: header.generation, offset: found.offset };
+            self.apply(&found, locate(position, u64::from(found.length), found.chain, &found.item));
         }
         if scanner.at() == end {
             return Ok(());
         }
         let (file, offset) = (file.name.clone(), scanner.at());
-        Err(StorageError::Damaged { file, offset, durable: end, why: BROKEN })
+        Err(StorageError::Damaged { file, offset, durable: end, why: BROKEN_CHAIN })
     }
 
     /// Replays the last file and creates the new tail. Also returns the old file, unless the new one replaces it completely.
-    fn carry(
+    fn replay_tail(
         &mut self,
-        files: &mut Files,
+        files: &mut FilePool,
         options: WalOptions,
-        tail: Tail,
+        tail: RecoveredTail,
         seed: u64,
-    ) -> Result<(Option<Segment>, Segment), StorageError> {
+    ) -> Result<(Option<WalFile>, WalFile), StorageError> {
         // A reserve file also counts as small, because it must be freed for the next restart on a full disk.
-        let little = tail.end <= (RECORDS_AT + options.segment_bytes / 4).max(options.reserve_bytes);
-        let mut from = if little { RECORDS_AT } else { tail.durable };
-        let mut room = files.take_room(tail.end - from)?;
-        if room.is_none() {
+        let is_small = tail.end <= (RECORDS_AT + options.file_bytes / 4).max(options.reserve_bytes);
+        let mut from = if is_small { RECORDS_AT } else { tail.durable };
+        let mut target = files.take_for_recovery(tail.end - from)?;
+        if target.is_none() {
             from = tail.durable;
-            room = files.take_room(tail.end - from)?;
+            target = files.take_for_recovery(tail.end - from)?;
         }
-        let file = room.ok_or(StorageError::Full { bytes: tail.end - from })?;
+        let file = target.ok_or(StorageError::Full { bytes: tail.end - from })?;
         assert!(from <= tail.durable.max(RECORDS_AT), "every record that is not known to be durable must be rewritten");
         let replaced = from == RECORDS_AT;
         let generation = tail.header.generation + 1;
-        let mut header = Header {
+        let mut header = WalFileHeader {
             version: tail.header.version,
             generation,
             salt: salt(seed, generation),
@@ -212,71 +212,71 @@ impl Replay {
             previous: if replaced {
                 tail.header.previous
             } else {
-                WalPosition { offset: from, ..place_of(&tail.header) }
+                WalPosition { offset: from, ..start_of(&tail.header) }
             },
             durable: 0,
         };
         let (records, chain) = self.rewrite(&tail, from, &header)?;
         self.index.check()?;
         header.durable = RECORDS_AT + records.len() as u64;
-        self.report.carried_bytes = records.len() as u64;
+        self.report.rewritten_bytes = records.len() as u64;
         publish(&file, &records, &header)?;
-        files.sync_folder()?;
-        let new = Segment { file, header, end: header.durable, chain };
+        files.sync_dir()?;
+        let new = WalFile { file, header, end: header.durable, chain };
         if replaced {
             assert!(!self.index.needs(tail.header.generation), "the replaced tail of the WAL still has live records");
-            files.give_back(tail.file)?;
+            files.recycle(tail.file)?;
             return Ok((None, new));
         }
-        Ok((Some(Segment { file: tail.file, header: tail.header, end: from, chain: 0 }), new))
+        Ok((Some(WalFile { file: tail.file, header: tail.header, end: from, chain: 0 }), new))
     }
 
     /// Replays the last file and re-encodes its records from offset `from` for the new file. Returns the encoded bytes and the chain value
     /// for the next record.
-    fn rewrite(&mut self, tail: &Tail, from: u64, new: &Header) -> Result<(Vec<u8>, u32), StorageError> {
+    fn rewrite(&mut self, tail: &RecoveredTail, from: u64, new: &WalFileHeader) -> Result<(Vec<u8>, u32), StorageError> {
         let mut records = Vec::new();
         let mut chain = new.chain();
-        let mut scanner = Scanner::new(&tail.file, tail.header);
+        let mut scanner = WalScanner::new(&tail.file, tail.header);
         while scanner.at() < tail.end {
             let Some(found) = scanner.next()? else { break };
-            let mut place = WalPosition { generation: tail.header.generation, offset: found.offset };
+            let mut position = WalPosition { generation: tail.header.generation, offset: found.offset };
             let mut continued = found.chain;
-            if found.offset >= from && !matches!(found.item, Item::Mark { .. }) {
-                place = WalPosition { generation: new.generation, offset: RECORDS_AT + records.len() as u64 };
+            if found.offset >= from && !matches!(found.item, WalRecord::Mark { .. }) {
+                position = WalPosition { generation: new.generation, offset: RECORDS_AT + records.len() as u64 };
                 continued = chain;
-                let payload = if let Item::Entry { .. } = found.item { scanner.payload(&found)? } else { &[] };
-                let slot = Slot { place, salt: new.salt, chain };
+                let payload = if let WalRecord::Entry { .. } = found.item { scanner.payload(&found)? } else { &[] };
+                let slot = RecordSlot { position, salt: new.salt, chain };
                 chain = encode(&mut records, slot, found.owner, &found.item, payload);
                 records.extend_from_slice(payload);
             }
-            self.apply(&found, locate(place, u64::from(found.length), continued, &found.item));
+            self.apply(&found, locate(position, u64::from(found.length), continued, &found.item));
         }
         // The file was scanned once already, but a faulty disk may return different bytes the second time.
         if scanner.at() != tail.end {
             let (file, offset) = (tail.file.name.clone(), scanner.at());
-            return Err(StorageError::Damaged { file, offset, durable: tail.end, why: BROKEN });
+            return Err(StorageError::Damaged { file, offset, durable: tail.end, why: BROKEN_CHAIN });
         }
         Ok((records, chain))
     }
 }
 
-fn bad_generations(file: &SegmentFile) -> StorageError {
+fn bad_generations(file: &AllocatedFile) -> StorageError {
     StorageError::Damaged { file: file.name.clone(), offset: 0, durable: RECORDS_AT, why: BAD_GENERATIONS }
 }
 
-fn place_of(header: &Header) -> WalPosition {
+fn start_of(header: &WalFileHeader) -> WalPosition {
     WalPosition { generation: header.generation, offset: RECORDS_AT }
 }
 
 /// Syncs the records, and then the header that adds them to the WAL.
-fn publish(file: &SegmentFile, records: &[u8], header: &Header) -> Result<(), StorageError> {
+fn publish(file: &AllocatedFile, records: &[u8], header: &WalFileHeader) -> Result<(), StorageError> {
     let name = &file.name;
     let end = RECORDS_AT + records.len() as u64;
     assert!(end <= file.capacity, "the rewritten records must fit in the preallocated WAL file");
     assert_eq!(header.durable, end, "the header must cover exactly the rewritten records");
     file.file.write_at(RECORDS_AT, &[records]).map_err(io_error("write", name))?;
     if mutant!(TailUnsynced) && records.len() as u64 <= file.capacity / 4 {
-        let header = Header { durable: RECORDS_AT, ..*header };
+        let header = WalFileHeader { durable: RECORDS_AT, ..*header };
         return file.file.write_at(0, &[&header.encode()]).map_err(io_error("write", name));
     }
     file.file.sync().map_err(io_error("sync", name))?;
@@ -284,7 +284,7 @@ fn publish(file: &SegmentFile, records: &[u8], header: &Header) -> Result<(), St
 }
 
 /// Writes and syncs a header. This is also needed for a header that was only read, because its writer may have died before syncing it.
-fn write_header(file: &SegmentFile, header: &Header) -> Result<(), StorageError> {
+fn write_header(file: &AllocatedFile, header: &WalFileHeader) -> Result<(), StorageError> {
     let name = &file.name;
     file.file.write_at(0, &[&header.encode()]).map_err(io_error("write", name))?;
     file.file.sync().map_err(io_error("sync", name))

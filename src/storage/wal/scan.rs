@@ -7,10 +7,10 @@ use std::ops::Range;
 use memchr::memmem;
 use millpond_base::mutant;
 
-use super::files::SegmentFile;
+use super::files::AllocatedFile;
 use super::format::{
-    Head, Header, Item, MARK_BYTES, MARK_MAGIC, Owner, RECORD_BYTES, RECORDS_AT, WalPosition, continued, decode,
-    decode_lone_mark,
+    RecordHeader, WalFileHeader, WalRecord, MARK_BYTES, MARK_MAGIC, RaftLogId, RECORD_BYTES, RECORDS_AT, WalPosition, next_chain, decode,
+    decode_unchained_mark,
 };
 use crate::error::{StorageError, io_error};
 
@@ -20,7 +20,7 @@ const WINDOW_BYTES: u64 = 1 << 20;
 /// A read buffer over a file.
 #[derive(Debug)]
 struct Window<'a> {
-    file: &'a SegmentFile,
+    file: &'a AllocatedFile,
     at: u64,
     bytes: Vec<u8>,
 }
@@ -43,9 +43,9 @@ impl Window<'_> {
 
 /// A record with a valid chained checksum.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Found {
-    pub(super) owner: Owner,
-    pub(super) item: Item,
+pub(super) struct ScannedRecord {
+    pub(super) owner: RaftLogId,
+    pub(super) item: WalRecord,
     pub(super) offset: u64,
     /// The length of the whole record.
     pub(super) length: u32,
@@ -55,15 +55,15 @@ pub(super) struct Found {
 
 /// Follows the checksum chain through one WAL file.
 #[derive(Debug)]
-pub(super) struct Scanner<'a> {
+pub(super) struct WalScanner<'a> {
     window: Window<'a>,
-    header: Header,
+    header: WalFileHeader,
     at: u64,
     chain: u32,
 }
 
-impl<'a> Scanner<'a> {
-    pub(super) fn new(file: &'a SegmentFile, header: Header) -> Self {
+impl<'a> WalScanner<'a> {
+    pub(super) fn new(file: &'a AllocatedFile, header: WalFileHeader) -> Self {
         Self { window: Window { file, at: 0, bytes: Vec::new() }, header, at: RECORDS_AT, chain: header.chain() }
     }
 
@@ -73,17 +73,17 @@ impl<'a> Scanner<'a> {
     }
 
     /// Returns the next record, or `None` if the chain ends for any reason.
-    pub(super) fn next(&mut self) -> Result<Option<Found>, StorageError> {
+    pub(super) fn next(&mut self) -> Result<Option<ScannedRecord>, StorageError> {
         match self.read()? {
             #[cfg(debug_assertions)]
-            None if mutant!(GenerationIgnored) => self.read_behind(),
+            None if mutant!(GenerationIgnored) => self.read_past_end(),
             found => Ok(found),
         }
     }
 
     /// Returns the first mark after the end of the chain, from any use of the file. Only a planted bug calls this.
     #[cfg(debug_assertions)]
-    fn read_behind(&mut self) -> Result<Option<Found>, StorageError> {
+    fn read_past_end(&mut self) -> Result<Option<ScannedRecord>, StorageError> {
         let end = self.at;
         let rest = self.window.get(end, self.window.file.capacity - end)?.expect("within the file");
         let marks = memmem::find_iter(rest, MARK_MAGIC).filter_map(|magic| magic.checked_sub(RECORD_BYTES));
@@ -98,22 +98,22 @@ impl<'a> Scanner<'a> {
         Ok(None)
     }
 
-    fn read(&mut self) -> Result<Option<Found>, StorageError> {
+    fn read(&mut self) -> Result<Option<ScannedRecord>, StorageError> {
         let (offset, chain) = (self.at, self.chain);
-        let Some(head) = self.head()? else { return Ok(None) };
-        if head.generation != self.header.generation && !mutant!(GenerationIgnored) {
+        let Some(record_header) = self.record_header()? else { return Ok(None) };
+        if record_header.generation != self.header.generation && !mutant!(GenerationIgnored) {
             return Ok(None);
         }
-        let length = RECORD_BYTES as u64 + u64::from(head.length);
+        let length = RECORD_BYTES as u64 + u64::from(record_header.length);
         let Some(record) = self.window.get(offset, length)? else { return Ok(None) };
         let Some((owner, item)) = decode(record, chain) else { return Ok(None) };
         let Ok(length) = u32::try_from(length) else { return Ok(None) };
-        (self.at, self.chain) = (offset + u64::from(length), continued(head.checksum));
-        Ok(Some(Found { owner, item, offset, length, chain }))
+        (self.at, self.chain) = (offset + u64::from(length), next_chain(record_header.checksum));
+        Ok(Some(ScannedRecord { owner, item, offset, length, chain }))
     }
 
     /// Returns the payload of the record that `next` just returned.
-    pub(super) fn payload(&mut self, found: &Found) -> Result<&[u8], StorageError> {
+    pub(super) fn payload(&mut self, found: &ScannedRecord) -> Result<&[u8], StorageError> {
         let record = self.window.get(found.offset, u64::from(found.length))?;
         Ok(&record.expect("the record was already read in full")[RECORD_BYTES..])
     }
@@ -121,30 +121,30 @@ impl<'a> Scanner<'a> {
     /// Returns whether the bytes at the end of the chain are a partial record from this use of the file.
     pub(super) fn ends_torn(&mut self) -> Result<bool, StorageError> {
         let generation = self.header.generation;
-        Ok(self.head()?.is_some_and(|head| head.generation == generation))
+        Ok(self.record_header()?.is_some_and(|record_header| record_header.generation == generation))
     }
 
-    fn head(&mut self) -> Result<Option<Head>, StorageError> {
-        Ok(self.window.get(self.at, RECORD_BYTES as u64)?.and_then(Head::decode))
+    fn record_header(&mut self) -> Result<Option<RecordHeader>, StorageError> {
+        Ok(self.window.get(self.at, RECORD_BYTES as u64)?.and_then(RecordHeader::decode))
     }
 
     /// Returns the highest offset known to be durable, according to the header and the marks after the end of the chain.
     pub(super) fn durable_beyond(&mut self) -> Result<u64, StorageError> {
         let mut durable = self.header.durable;
         let mut at = self.at;
-        while let Some(stretch) = stretch(at, self.window.file.capacity) {
-            let length = stretch.end - stretch.start;
-            let bytes = self.window.get(stretch.start, length)?.expect("within the file");
+        while let Some(search_range) = search_range(at, self.window.file.capacity) {
+            let length = search_range.end - search_range.start;
+            let bytes = self.window.get(search_range.start, length)?.expect("within the file");
             for magic in memmem::find_iter(bytes, MARK_MAGIC) {
                 let Some(start) = magic.checked_sub(RECORD_BYTES) else { continue };
-                let place = WalPosition { generation: self.header.generation, offset: at + start as u64 };
-                let named = decode_lone_mark(&bytes[start..], self.header.salt, place);
-                if let Some(named) = named.filter(|named| named.generation == place.generation) {
+                let position = WalPosition { generation: self.header.generation, offset: at + start as u64 };
+                let named = decode_unchained_mark(&bytes[start..], self.header.salt, position);
+                if let Some(named) = named.filter(|named| named.generation == position.generation) {
                     durable = durable.max(named.offset);
                 }
             }
-            at = stretch.end - (MARK_BYTES - 1).min(length - 1);
-            if stretch.end == self.window.file.capacity {
+            at = search_range.end - (MARK_BYTES - 1).min(length - 1);
+            if search_range.end == self.window.file.capacity {
                 break;
             }
         }
@@ -153,18 +153,18 @@ impl<'a> Scanner<'a> {
 }
 
 /// Returns the next window to search. The caller overlaps consecutive windows by one byte less than a mark.
-fn stretch(at: u64, capacity: u64) -> Option<Range<u64>> {
+fn search_range(at: u64, capacity: u64) -> Option<Range<u64>> {
     let end = at.saturating_add(WINDOW_BYTES).min(capacity);
     (at < end).then_some(at..end)
 }
 
 /// Reads and verifies one record.
 pub(super) fn read_record(
-    file: &SegmentFile,
+    file: &AllocatedFile,
     offset: u64,
     length: u32,
     chain: u32,
-) -> io::Result<Option<(Vec<u8>, Owner, Item)>> {
+) -> io::Result<Option<(Vec<u8>, RaftLogId, WalRecord)>> {
     let mut record = vec![0; length as usize];
     file.file.read_at(offset, &mut record)?;
     Ok(decode(&record, chain).map(|(owner, item)| (record, owner, item)))

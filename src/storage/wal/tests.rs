@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond_base::class::Class;
-use millpond_base::entry::{Entry, EntryKind, HardState, Position, Recovered};
+use millpond_base::class::ErrorClass;
+use millpond_base::entry::{Entry, EntryKind, HardState, Position, RecoveredRaftLog};
 use millpond_base::id::{Index, ReplicaId, ShardId, Term};
 use proptest::prelude::*;
 
-use super::format::{Header, Item, RECORDS_AT, Slot, VERSIONS, WalPosition, decode, decode_lone_mark, encode};
-use super::{LogOp, Space, Wal, WalOptions};
+use super::format::{WalFileHeader, WalRecord, RECORDS_AT, RecordSlot, VERSIONS, WalPosition, decode, decode_unchained_mark, encode};
+use super::{RaftLogOp, WalSpace, Wal, WalOptions};
 use crate::disk::{Disk, OpenMode};
 use crate::error::StorageError;
 use crate::lossy::LossyDisk;
@@ -17,13 +17,13 @@ use crate::lossy::LossyDisk;
 const SHARD: ShardId = ShardId(1);
 const REPLICA: ReplicaId = ReplicaId(7);
 const OPTIONS: WalOptions =
-    WalOptions { segment_bytes: 16 << 10, bytes_max: 128 << 10, reserve_bytes: 4 << 10, pin_bytes_max: 512 };
+    WalOptions { file_bytes: 16 << 10, bytes_max: 128 << 10, reserve_bytes: 4 << 10, pin_bytes_max: 512 };
 
 fn open(disk: &LossyDisk, seed: u64) -> Wal {
     Wal::open(Arc::new(disk.clone()), OPTIONS, seed).unwrap().0
 }
 
-fn refused(disk: &LossyDisk) -> StorageError {
+fn open_error(disk: &LossyDisk) -> StorageError {
     Wal::open(Arc::new(disk.clone()), OPTIONS, 99).map(|_| ()).unwrap_err()
 }
 
@@ -33,16 +33,16 @@ fn entry(index: u64, term: u64, bytes: usize) -> Entry {
 }
 
 fn append(wal: &mut Wal, entries: &[Entry]) -> Result<(), StorageError> {
-    let op = LogOp::Append { truncate_from: None, entries: entries.to_vec(), hard_state: None };
+    let op = RaftLogOp::Append { truncate_from: None, entries: entries.to_vec(), hard_state: None };
     wal.append(SHARD, REPLICA, op)
 }
 
 fn trim(wal: &mut Wal, index: u64, term: u64) {
     let through = Position { index: Index(index), term: Term(term) };
-    wal.append(SHARD, REPLICA, LogOp::Trim { through }).unwrap();
+    wal.append(SHARD, REPLICA, RaftLogOp::Trim { through }).unwrap();
 }
 
-fn load(wal: &mut Wal) -> Recovered {
+fn load(wal: &mut Wal) -> RecoveredRaftLog {
     wal.load(SHARD, REPLICA).unwrap()
 }
 
@@ -63,13 +63,13 @@ fn flushed_records_survive_a_crash_and_unflushed_ones_do_not() {
     let mut wal = open(&disk, 1);
     let state = HardState { term: Term(2), vote: Some(REPLICA), commit: Index(1) };
     let entries = vec![entry(1, 1, 0), entry(2, 2, 5_000)];
-    let op = LogOp::Append { truncate_from: None, entries: entries.clone(), hard_state: Some(state) };
+    let op = RaftLogOp::Append { truncate_from: None, entries: entries.clone(), hard_state: Some(state) };
     wal.append(SHARD, REPLICA, op).unwrap();
     let flushed = wal.flush().unwrap();
     assert_eq!((flushed.records, flushed.syncs), (3, 1));
     append(&mut wal, &[entry(3, 2, 10)]).unwrap();
     disk.crash();
-    let expected = Recovered { hard_state: state, trimmed: Position::default(), entries };
+    let expected = RecoveredRaftLog { hard_state: state, trimmed: Position::default(), entries };
     assert_eq!(load(&mut open(&disk, 2)), expected);
 }
 
@@ -77,7 +77,7 @@ fn flushed_records_survive_a_crash_and_unflushed_ones_do_not() {
 fn one_group_serves_all_shards_with_one_sync() {
     let mut wal = open(&LossyDisk::new(1), 1);
     for shard in 0..20 {
-        let op = LogOp::Append { truncate_from: None, entries: vec![entry(1, 1, 100)], hard_state: None };
+        let op = RaftLogOp::Append { truncate_from: None, entries: vec![entry(1, 1, 100)], hard_state: None };
         wal.append(ShardId(shard), REPLICA, op).unwrap();
     }
     let flushed = wal.flush().unwrap();
@@ -95,7 +95,7 @@ fn a_truncated_and_rewritten_entry_is_recovered_as_rewritten() {
     append(&mut wal, &[entry(2, 2, 20)]).unwrap();
     wal.flush().unwrap();
     assert_eq!(load(&mut wal).entries, [entry(1, 1, 10), entry(2, 2, 20)]);
-    let op = LogOp::Append { truncate_from: Some(Index(2)), entries: Vec::new(), hard_state: None };
+    let op = RaftLogOp::Append { truncate_from: Some(Index(2)), entries: Vec::new(), hard_state: None };
     wal.append(SHARD, REPLICA, op).unwrap();
     wal.flush().unwrap();
     disk.crash();
@@ -109,12 +109,12 @@ fn a_raft_log_continues_after_an_installed_snapshot_and_can_be_removed() {
     append(&mut wal, &[entry(1, 1, 10), entry(2, 1, 10)]).unwrap();
     let at = Position { index: Index(90), term: Term(4) };
     let hard_state = HardState { term: Term(5), vote: None, commit: Index(90) };
-    wal.append(SHARD, REPLICA, LogOp::Install { at, hard_state }).unwrap();
+    wal.append(SHARD, REPLICA, RaftLogOp::Install { at, hard_state }).unwrap();
     append(&mut wal, &[entry(91, 5, 10)]).unwrap();
     wal.flush().unwrap();
     disk.crash();
     let mut wal = open(&disk, 2);
-    assert_eq!(load(&mut wal), Recovered { hard_state, trimmed: at, entries: vec![entry(91, 5, 10)] });
+    assert_eq!(load(&mut wal), RecoveredRaftLog { hard_state, trimmed: at, entries: vec![entry(91, 5, 10)] });
     wal.forget(SHARD, REPLICA).unwrap();
     wal.flush().unwrap();
     disk.crash();
@@ -126,7 +126,7 @@ fn a_commit_index_ahead_of_the_entries_is_clamped() {
     let disk = LossyDisk::new(1);
     let mut wal = open(&disk, 1);
     let hard_state = Some(HardState { term: Term(1), vote: None, commit: Index(9) });
-    let op = LogOp::Append { truncate_from: None, entries: vec![entry(1, 1, 10)], hard_state };
+    let op = RaftLogOp::Append { truncate_from: None, entries: vec![entry(1, 1, 10)], hard_state };
     wal.append(SHARD, REPLICA, op).unwrap();
     assert_eq!(load(&mut wal).hard_state.commit, Index(1));
 }
@@ -143,7 +143,7 @@ fn reads_return_the_requested_range_and_fail_outside_the_raft_log() {
     assert_eq!(wal.read(SHARD, Index(4), Index(11), 0).unwrap(), entries[3..4]);
     for from in [3, 11] {
         let error = wal.read(SHARD, Index(from), Index(20), 100).unwrap_err();
-        assert!(matches!(error, StorageError::NotHeld { index, .. } if index == Index(from)), "{error}");
+        assert!(matches!(error, StorageError::EntryUnavailable { index, .. } if index == Index(from)), "{error}");
     }
 }
 
@@ -155,7 +155,7 @@ fn a_torn_tail_is_truncated_and_appends_continue() {
     assert!(disk.flip_bit("wal/00000001.seg", last + 200, 3));
     disk.crash();
     let (mut wal, report) = Wal::open(Arc::new(disk.clone()), OPTIONS, 2).unwrap();
-    assert_eq!(report.cut, Some(("wal/00000001.seg".to_owned(), last + 68)));
+    assert_eq!(report.torn_tail, Some(("wal/00000001.seg".to_owned(), last + 68)));
     assert_eq!(load(&mut wal).entries, entries[..2]);
     append(&mut wal, &[entry(3, 2, 700)]).unwrap();
     wal.flush().unwrap();
@@ -174,8 +174,8 @@ fn a_bit_flip_in_durable_data_is_reported_with_file_and_offset() {
         let end = records.get(at + 1).copied().unwrap_or(durable_then);
         for flipped in (record..end).step_by(13) {
             disk.flip_bit("wal/00000001.seg", flipped, 6);
-            let error = refused(&disk);
-            assert_eq!(error.class(), Class::Fatal);
+            let error = open_error(&disk);
+            assert_eq!(error.class(), ErrorClass::Fatal);
             assert!(
                 matches!(&error, StorageError::Damaged { file, offset, durable, .. }
                     if file == "wal/00000001.seg" && *offset == record && *durable == durable_then),
@@ -197,11 +197,11 @@ fn a_damaged_header_and_a_missing_file_are_errors() {
     }
     drop(wal);
     disk.flip_bit("wal/00000002.seg", 20, 0);
-    let error = refused(&disk);
+    let error = open_error(&disk);
     assert!(matches!(&error, StorageError::Damaged { file, offset: 0, .. } if file == "wal/00000002.seg"), "{error}");
     disk.flip_bit("wal/00000002.seg", 20, 0);
     disk.remove("wal/00000002.seg").unwrap();
-    let error = refused(&disk);
+    let error = open_error(&disk);
     assert!(matches!(error, StorageError::Missing { generation: 2, .. }), "{error}");
 }
 
@@ -212,9 +212,9 @@ fn a_header_that_declares_its_own_file_unneeded_is_damage() {
     let file = disk.open("wal/00000001.seg", OpenMode::ReadWrite).unwrap();
     let mut sector = [0; RECORDS_AT as usize];
     file.read_at(0, &mut sector).unwrap();
-    let header = Header::decode(&sector).unwrap();
-    file.write_at(0, &[&Header { first: header.generation + 1, ..header }.encode()]).unwrap();
-    let error = refused(&disk);
+    let header = WalFileHeader::decode(&sector).unwrap();
+    file.write_at(0, &[&WalFileHeader { first: header.generation + 1, ..header }.encode()]).unwrap();
+    let error = open_error(&disk);
     assert!(matches!(error, StorageError::Damaged { offset: 0, .. }), "{error}");
 }
 
@@ -230,7 +230,7 @@ fn an_unsupported_version_is_not_reported_as_damage() {
     let checksum = crc32c::crc32c(&sector[..64]);
     sector[64..68].copy_from_slice(&checksum.to_le_bytes());
     file.write_at(0, &[&sector]).unwrap();
-    let error = refused(&disk);
+    let error = open_error(&disk);
     assert!(matches!(&error, StorageError::Version { file, found: 1, .. } if *file == name), "{error}");
 }
 
@@ -244,7 +244,7 @@ fn an_entry_damaged_while_the_process_runs_is_never_returned() {
         let file = disk.open(&format!("wal/{name}"), OpenMode::Read).unwrap();
         let mut sector = [0; RECORDS_AT as usize];
         file.read_at(0, &mut sector).unwrap();
-        Header::decode(&sector).unwrap().generation == 2
+        WalFileHeader::decode(&sector).unwrap().generation == 2
     });
     disk.flip_bit(&format!("wal/{}", live.unwrap()), RECORDS_AT + 100, 1);
     let error = wal.load(SHARD, REPLICA).unwrap_err();
@@ -259,7 +259,7 @@ fn stale_records_in_a_recycled_file_are_ignored() {
         append(&mut wal, &[entry(index, 1, 1_500)]).unwrap();
         wal.flush().unwrap();
         trim(&mut wal, index, 1);
-        wal.tend().unwrap();
+        wal.maintain().unwrap();
     }
     append(&mut wal, &[entry(61, 1, 1_500)]).unwrap();
     wal.flush().unwrap();
@@ -273,7 +273,7 @@ fn trimming_recycles_files_and_bounds_their_number() {
     let disk = LossyDisk::new(1);
     let mut wal = open(&disk, 1);
     let quiet = (ShardId(2), REPLICA);
-    let op = LogOp::Append { truncate_from: None, entries: vec![entry(1, 1, 50)], hard_state: None };
+    let op = RaftLogOp::Append { truncate_from: None, entries: vec![entry(1, 1, 50)], hard_state: None };
     wal.append(quiet.0, quiet.1, op).unwrap();
     let mut written = 0;
     let mut recycled = 0;
@@ -283,9 +283,9 @@ fn trimming_recycles_files_and_bounds_their_number() {
             trim(&mut wal, index - 10, 1);
         }
         written += wal.flush().unwrap().bytes;
-        let tended = wal.tend().unwrap();
-        recycled += tended.recycled;
-        assert!(!tended.over && tended.pinning.is_empty() && tended.space == Space::Ample, "{tended:?}");
+        let report = wal.maintain().unwrap();
+        recycled += report.recycled;
+        assert!(!report.over_limit && report.pinning.is_empty() && report.space == WalSpace::Ample, "{report:?}");
         assert!(disk.list("wal").unwrap().len() <= 8, "{:?}", disk.list("wal"));
     }
     assert!(recycled > 20 && written < 400 * 1_250, "{recycled} {written}");
@@ -302,16 +302,16 @@ fn a_shard_that_pins_the_oldest_file_is_reported() {
     for index in 1..=100 {
         append(&mut wal, &[entry(index, 1, 1_500)]).unwrap();
         wal.flush().unwrap();
-        last = Some(wal.tend().unwrap());
+        last = Some(wal.maintain().unwrap());
     }
-    let tended = last.unwrap();
-    assert!(tended.over && tended.pinning == [SHARD] && tended.bytes == wal.bytes(), "{tended:?}");
+    let report = last.unwrap();
+    assert!(report.over_limit && report.pinning == [SHARD] && report.bytes == wal.bytes(), "{report:?}");
     trim(&mut wal, 100, 1);
     for _ in 0..2 {
-        wal.tend().unwrap();
+        wal.maintain().unwrap();
     }
-    let tended = wal.tend().unwrap();
-    assert!(!tended.over && tended.pinning.is_empty(), "{tended:?}");
+    let report = wal.maintain().unwrap();
+    assert!(!report.over_limit && report.pinning.is_empty(), "{report:?}");
 }
 
 #[test]
@@ -333,12 +333,12 @@ fn a_failed_sync_poisons_the_wal() {
     append(&mut wal, &[entry(1, 1, 10)]).unwrap();
     disk.fail_sync_after(0);
     let error = wal.flush().unwrap_err();
-    assert!(matches!(error, StorageError::Io { action: "sync", .. }) && error.class() == Class::Fatal, "{error}");
+    assert!(matches!(error, StorageError::Io { action: "sync", .. }) && error.class() == ErrorClass::Fatal, "{error}");
     assert!(matches!(wal.flush(), Err(StorageError::Poisoned)));
     assert!(matches!(append(&mut wal, &[entry(2, 1, 10)]), Err(StorageError::Poisoned)));
-    assert!(matches!(wal.tend(), Err(StorageError::Poisoned)));
+    assert!(matches!(wal.maintain(), Err(StorageError::Poisoned)));
     assert!(matches!(wal.load(SHARD, REPLICA), Err(StorageError::Poisoned)));
-    assert!(!wal.can_take(0));
+    assert!(!wal.can_admit(0));
 }
 
 #[test]
@@ -347,21 +347,21 @@ fn a_full_disk_refuses_ingest_but_still_accepts_votes() {
     let mut wal = open(&disk, 1);
     disk.set_capacity(disk.used_bytes());
     let mut index = 0;
-    while wal.can_take(0) {
+    while wal.can_admit(0) {
         index += 1;
         append(&mut wal, &[entry(index, 1, 1_000)]).unwrap();
         wal.flush().unwrap();
-        wal.tend().unwrap();
+        wal.maintain().unwrap();
     }
-    assert!(index > 5 && wal.space() == Space::ReserveOnly);
+    assert!(index > 5 && wal.space() == WalSpace::ReserveOnly);
     let error = append(&mut wal, &[entry(index + 1, 1, 5_000)]).unwrap_err();
-    assert!(matches!(error, StorageError::Full { .. }) && error.class() == Class::Retry, "{error}");
+    assert!(matches!(error, StorageError::Full { .. }) && error.class() == ErrorClass::Retry, "{error}");
     for term in 2..20 {
         let hard_state = Some(HardState { term: Term(term), vote: None, commit: Index(0) });
-        let op = LogOp::Append { truncate_from: None, entries: vec![entry(index + 1, term, 0)], hard_state };
+        let op = RaftLogOp::Append { truncate_from: None, entries: vec![entry(index + 1, term, 0)], hard_state };
         wal.append(SHARD, REPLICA, op).unwrap();
         wal.flush().unwrap();
-        assert_eq!(wal.tend().unwrap().space, Space::ReserveOnly);
+        assert_eq!(wal.maintain().unwrap().space, WalSpace::ReserveOnly);
         index += 1;
     }
     for seed in 2..6 {
@@ -373,7 +373,7 @@ fn a_full_disk_refuses_ingest_but_still_accepts_votes() {
     let recovered = load(&mut wal);
     assert_eq!((recovered.hard_state.term, recovered.entries.len() as u64), (Term(19), index));
     disk.set_capacity(u64::MAX);
-    assert_eq!(wal.tend().unwrap().space, Space::Ample);
+    assert_eq!(wal.maintain().unwrap().space, WalSpace::Ample);
     append(&mut wal, &[entry(index + 1, 20, 5_000)]).unwrap();
     wal.flush().unwrap();
 }
@@ -382,17 +382,17 @@ fn a_full_disk_refuses_ingest_but_still_accepts_votes() {
 fn trimming_a_full_wal_frees_space() {
     let disk = LossyDisk::new(1);
     let mut wal = open(&disk, 1);
-    disk.set_capacity(disk.used_bytes() + 2 * OPTIONS.segment_bytes);
+    disk.set_capacity(disk.used_bytes() + 2 * OPTIONS.file_bytes);
     let mut index = 0;
     while append(&mut wal, &[entry(index + 1, 1, 5_000)]).is_ok() {
         index += 1;
         wal.flush().unwrap();
-        wal.tend().unwrap();
+        wal.maintain().unwrap();
     }
-    assert_eq!(wal.space(), Space::ReserveOnly);
+    assert_eq!(wal.space(), WalSpace::ReserveOnly);
     trim(&mut wal, index, 1);
-    wal.tend().unwrap();
-    assert_eq!(wal.tend().unwrap().space, Space::Ample);
+    wal.maintain().unwrap();
+    assert_eq!(wal.maintain().unwrap().space, WalSpace::Ample);
     append(&mut wal, &[entry(index + 1, 1, 5_000)]).unwrap();
 }
 
@@ -401,7 +401,7 @@ fn filled(disk: &LossyDisk, options: WalOptions, terms: u64) -> (Wal, u64) {
     let mut wal = Wal::open(Arc::new(disk.clone()), options, 1).unwrap().0;
     disk.set_capacity(disk.used_bytes());
     let mut index = 0;
-    while wal.can_take(0) {
+    while wal.can_admit(0) {
         index += 1;
         append(&mut wal, &[entry(index, 1, 1_000)]).unwrap();
         wal.flush().unwrap();
@@ -412,7 +412,7 @@ fn filled(disk: &LossyDisk, options: WalOptions, terms: u64) -> (Wal, u64) {
     }
     for term in 2..2 + terms {
         let hard_state = Some(HardState { term: Term(term), vote: None, commit: Index(0) });
-        let op = LogOp::Append { truncate_from: None, entries: vec![], hard_state };
+        let op = RaftLogOp::Append { truncate_from: None, entries: vec![], hard_state };
         if wal.append(SHARD, REPLICA, op).is_err() {
             break;
         }
@@ -423,7 +423,7 @@ fn filled(disk: &LossyDisk, options: WalOptions, terms: u64) -> (Wal, u64) {
 
 #[test]
 fn a_wal_with_a_full_reserve_restarts_repeatedly_on_a_full_disk() {
-    let wide = WalOptions { reserve_bytes: OPTIONS.segment_bytes - 512, ..OPTIONS };
+    let wide = WalOptions { reserve_bytes: OPTIONS.file_bytes - 512, ..OPTIONS };
     for options in [OPTIONS, wide] {
         let disk = LossyDisk::new(1);
         let (wal, index) = filled(&disk, options, u64::MAX - 2);
@@ -440,22 +440,22 @@ fn a_wal_with_a_full_reserve_restarts_repeatedly_on_a_full_disk() {
 fn a_trim_restores_the_reserve_on_a_full_disk() {
     let disk = LossyDisk::new(1);
     let (mut wal, index) = filled(&disk, OPTIONS, 10);
-    assert_eq!(wal.tend().unwrap().space, Space::ReserveOnly);
+    assert_eq!(wal.maintain().unwrap().space, WalSpace::ReserveOnly);
     let at = Position { index: Index(index), term: Term(1) };
     let hard_state = HardState { term: Term(1), vote: None, commit: at.index };
-    wal.append(SHARD, REPLICA, LogOp::Install { at, hard_state }).unwrap();
+    wal.append(SHARD, REPLICA, RaftLogOp::Install { at, hard_state }).unwrap();
     let mut spaces = Vec::new();
     for _ in 0..4 {
-        spaces.push(wal.tend().unwrap().space);
+        spaces.push(wal.maintain().unwrap().space);
     }
-    assert_eq!(spaces.last(), Some(&Space::Ample), "{spaces:?}");
+    assert_eq!(spaces.last(), Some(&WalSpace::Ample), "{spaces:?}");
 }
 
 #[test]
 fn an_entry_larger_than_a_file_is_refused_and_nothing_is_queued() {
     let mut wal = open(&LossyDisk::new(1), 1);
     let error = append(&mut wal, &[entry(1, 1, 10), entry(2, 1, 16 << 10)]).unwrap_err();
-    assert!(matches!(error, StorageError::TooLarge { .. }) && error.class() == Class::Refuse, "{error}");
+    assert!(matches!(error, StorageError::TooLarge { .. }) && error.class() == ErrorClass::Refuse, "{error}");
     append(&mut wal, &[entry(1, 1, 10)]).unwrap();
     assert_eq!(load(&mut wal).entries.len(), 1);
 }
@@ -464,10 +464,10 @@ fn an_entry_larger_than_a_file_is_refused_and_nothing_is_queued() {
 fn inconsistent_options_are_rejected() {
     WalOptions::default().validate().unwrap();
     let wrong = [
-        WalOptions { segment_bytes: 1 << 33, bytes_max: 1 << 40, ..OPTIONS },
+        WalOptions { file_bytes: 1 << 33, bytes_max: 1 << 40, ..OPTIONS },
         WalOptions { reserve_bytes: 100, ..OPTIONS },
-        WalOptions { reserve_bytes: OPTIONS.segment_bytes, ..OPTIONS },
-        WalOptions { bytes_max: 3 * OPTIONS.segment_bytes, ..OPTIONS },
+        WalOptions { reserve_bytes: OPTIONS.file_bytes, ..OPTIONS },
+        WalOptions { bytes_max: 3 * OPTIONS.file_bytes, ..OPTIONS },
         WalOptions { pin_bytes_max: 2 << 10, ..OPTIONS },
     ];
     for options in wrong {
@@ -476,7 +476,7 @@ fn inconsistent_options_are_rejected() {
     }
 }
 
-fn items() -> impl Strategy<Value = Item> {
+fn items() -> impl Strategy<Value = WalRecord> {
     let state = (any::<u64>(), 0..3_u64, any::<u64>()).prop_map(|(term, vote, commit)| HardState {
         term: Term(term),
         vote: Some(ReplicaId(vote)).filter(|replica| replica.0 != 0),
@@ -486,17 +486,17 @@ fn items() -> impl Strategy<Value = Item> {
         || (any::<u64>(), any::<u64>()).prop_map(|(index, term)| Position { index: Index(index), term: Term(term) });
     prop_oneof![
         (any::<u64>(), any::<u64>(), any::<u64>())
-            .prop_map(|(generation, offset, first)| Item::Mark { durable: WalPosition { generation, offset }, first }),
-        (any::<u64>(), any::<u64>()).prop_map(|(index, term)| Item::Entry {
+            .prop_map(|(generation, offset, first)| WalRecord::Mark { durable: WalPosition { generation, offset }, first }),
+        (any::<u64>(), any::<u64>()).prop_map(|(index, term)| WalRecord::Entry {
             index: Index(index),
             term: Term(term),
             kind: EntryKind::JointConfiguration
         }),
-        state.clone().prop_map(Item::HardState),
-        any::<u64>().prop_map(|from| Item::Truncate { from: Index(from) }),
-        position().prop_map(Item::Trim),
-        (position(), state).prop_map(|(at, hard_state)| Item::Install { at, hard_state }),
-        Just(Item::Forget),
+        state.clone().prop_map(WalRecord::HardState),
+        any::<u64>().prop_map(|from| WalRecord::Truncate { from: Index(from) }),
+        position().prop_map(WalRecord::Trim),
+        (position(), state).prop_map(|(at, hard_state)| WalRecord::Install { at, hard_state }),
+        Just(WalRecord::Forget),
     ]
 }
 
@@ -510,17 +510,17 @@ proptest! {
         (shard, replica, chain, salt) in any::<(u32, u64, u32, u64)>(),
         flip in any::<prop::sample::Index>(),
     ) {
-        let payload = if matches!(item, Item::Entry { .. }) { &payload[..] } else { &[] };
-        let place = WalPosition { generation: 3, offset: 700 };
+        let payload = if matches!(item, WalRecord::Entry { .. }) { &payload[..] } else { &[] };
+        let position = WalPosition { generation: 3, offset: 700 };
         let owner = (ShardId(shard), ReplicaId(replica));
         let mut record = Vec::new();
-        encode(&mut record, Slot { place, salt, chain }, owner, &item, payload);
+        encode(&mut record, RecordSlot { position, salt, chain }, owner, &item, payload);
         record.extend_from_slice(payload);
         prop_assert_eq!(decode(&record, chain), Some((owner, item)));
         prop_assert_eq!(decode(&record, chain ^ 1), None);
-        if let Item::Mark { durable, .. } = item {
-            prop_assert_eq!(decode_lone_mark(&record, salt, place), Some(durable));
-            prop_assert_eq!(decode_lone_mark(&record, salt ^ 1, place), None);
+        if let WalRecord::Mark { durable, .. } = item {
+            prop_assert_eq!(decode_unchained_mark(&record, salt, position), Some(durable));
+            prop_assert_eq!(decode_unchained_mark(&record, salt ^ 1, position), None);
         }
         let bit = flip.index(record.len() * 8);
         record[bit / 8] ^= 1 << (bit % 8);
@@ -530,15 +530,15 @@ proptest! {
     #[test]
     fn decoding_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..600), chain: u32) {
         let _ = decode(&bytes, chain);
-        let _ = decode_lone_mark(&bytes, 1, WalPosition::default());
-        let _ = Header::decode(&bytes);
+        let _ = decode_unchained_mark(&bytes, 1, WalPosition::default());
+        let _ = WalFileHeader::decode(&bytes);
     }
 
     #[test]
     fn a_header_round_trips(numbers in any::<[u64; 6]>()) {
         let [generation, salt, first, previous, offset, durable] = numbers;
-        let header = Header { version: VERSIONS.0, generation, salt, first, previous: WalPosition { generation: previous, offset }, durable };
-        prop_assert_eq!(Header::decode(&header.encode()), Ok(header));
+        let header = WalFileHeader { version: VERSIONS.0, generation, salt, first, previous: WalPosition { generation: previous, offset }, durable };
+        prop_assert_eq!(WalFileHeader::decode(&header.encode()), Ok(header));
     }
 
     #[test]
@@ -560,15 +560,15 @@ fn entries_that_need_a_newer_version_go_into_a_file_with_that_version() {
     let entry =
         |index| Entry { index: Index(index), term: Term(1), kind: EntryKind::Normal, payload: vec![7; 9].into() };
     let append = |wal: &mut Wal, index| {
-        let op = LogOp::Append { truncate_from: None, entries: vec![entry(index)], hard_state: None };
+        let op = RaftLogOp::Append { truncate_from: None, entries: vec![entry(index)], hard_state: None };
         wal.append(ShardId(1), ReplicaId(1), op).unwrap();
         wal.flush().unwrap();
     };
-    let versions = |wal: &Wal| wal.segments.iter().map(|segment| segment.header.version).collect::<Vec<_>>();
+    let versions = |wal: &Wal| wal.wal_files.iter().map(|wal_file| wal_file.header.version).collect::<Vec<_>>();
     let mut wal = open(1);
     append(&mut wal, 1);
     assert_eq!((wal.version, versions(&wal)), (2, vec![2]));
-    wal.need(3);
+    wal.require_version(3);
     append(&mut wal, 2);
     assert_eq!((wal.version, versions(&wal)), (3, vec![2, 3]));
     drop(wal);

@@ -4,13 +4,13 @@ use anyhow::{Context as _, Result, ensure};
 use millpond_actors::testbed::local::LocalCluster;
 use millpond_client::http::Client;
 
-use super::Report;
+use super::BenchReport;
 
 /// Target for the bytes written per sealed byte: one seal and two compactions.
-const AT_MOST: f64 = 3.0;
+const AMPLIFICATION_MAX: f64 = 3.0;
 
 /// Reports the write amplification since the nodes started.
-pub(super) async fn report(report: &mut Report, cluster: &LocalCluster, client: &Client) -> Result<()> {
+pub(super) async fn report(report: &mut BenchReport, cluster: &LocalCluster, client: &Client) -> Result<()> {
     let (mut seals, mut merges) = (0.0, 0.0);
     for node in &cluster.nodes {
         let answer = client.get(&format!("{}/metrics", node.url)).await?;
@@ -27,7 +27,7 @@ pub(super) async fn report(report: &mut Report, cluster: &LocalCluster, client: 
                 (seals + merges) / seals,
                 "",
             )
-            .at_most(AT_MOST);
+            .at_most(AMPLIFICATION_MAX);
     } else {
         report.note("Write amplification was not measured, because no segment was sealed.".to_owned());
     }
@@ -35,7 +35,7 @@ pub(super) async fn report(report: &mut Report, cluster: &LocalCluster, client: 
 }
 
 /// Returns the wall-clock seconds spent on compaction since the nodes started. Compaction is single-threaded, so this bounds its CPU time.
-pub(super) async fn merge_seconds(cluster: &LocalCluster, client: &Client) -> Result<f64> {
+pub(super) async fn compaction_seconds(cluster: &LocalCluster, client: &Client) -> Result<f64> {
     let mut seconds = 0.0;
     for node in &cluster.nodes {
         let text = client.get(&format!("{}/metrics", node.url)).await?.text();

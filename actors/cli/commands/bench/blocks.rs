@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use millpond::block::l1::{Encoder, L1};
+use millpond::block::l1::{BlockEncoder, L1Block};
 use millpond::block::rows::Projection;
 use millpond::block::{BlockBytes, BlockError};
 use millpond::id::ShardId;
@@ -16,39 +16,39 @@ use millpond::label::Labels;
 use millpond::record::Stream;
 use millpond::storage::segment::Segment;
 use millpond::storage::snapshot;
-use millpond_actors::host::disk::FolderDisk;
+use millpond_actors::host::disk::DataDirDisk;
 use millpond_client::input::Line;
 
-use super::Report;
-use super::clock::Clock;
-use super::set::{Count, Packed};
+use super::BenchReport;
+use super::clock::BenchClock;
+use super::data_set::{ByteCounter, LineCompressor};
 
 /// Target time to open a block, in microseconds, including checksums and streams.
-const OPEN_AT_MOST: f64 = 20.0;
+const OPEN_MICROS_MAX: f64 = 20.0;
 /// Target decode speed on one core, in uncompressed MB/s.
-const DECODE_AT_LEAST: f64 = 500.0;
+const DECODE_RATE_MIN: f64 = 500.0;
 /// Target block size relative to `zstd -3`, for real logs.
-const PACKED_AT_MOST: f64 = 0.70;
+const SIZE_RATIO_MAX: f64 = 0.70;
 /// Number of columns listed by name. The rest are summed.
 const COLUMNS_SHOWN: usize = 12;
 /// Timestamp spacing for lines without a timestamp, in nanoseconds.
-const APART: i64 = 1_000_000;
+const TIMESTAMP_STEP: i64 = 1_000_000;
 
 /// A record count and the size of their lines under `zstd -3`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Baseline {
+pub(super) struct ZstdSize {
     pub(super) rows: u64,
     pub(super) zstd_bytes: u64,
 }
 
 /// A block in a segment file, read through the page cache.
 #[derive(Debug)]
-struct InFile {
+struct SegmentBlock {
     segment: Arc<Segment>,
     block: usize,
 }
 
-impl BlockBytes for InFile {
+impl BlockBytes for SegmentBlock {
     fn read_at(&self, at: usize, into: &mut [u8]) -> Result<(), BlockError> {
         let read = self.segment.read_part(self.block, at, into);
         read.map_err(|error| BlockError::Storage { what: error.to_string() })
@@ -57,7 +57,7 @@ impl BlockBytes for InFile {
 
 /// Totals over the inspected blocks.
 #[derive(Debug, Default)]
-struct Looked {
+struct BlockTotals {
     /// Stored and uncompressed bytes per column.
     columns: BTreeMap<&'static str, (u64, u64)>,
     segments: u32,
@@ -68,22 +68,22 @@ struct Looked {
     decoding: Duration,
 }
 
-impl Looked {
+impl BlockTotals {
     fn segment(&mut self, segment: &Arc<Segment>) -> Result<()> {
         self.segments += 1;
         for block in 0..segment.blocks().len() {
             // Verifies the block and loads it into the page cache.
             let bytes = segment.read(block)?;
-            let (len, place) = (bytes.len(), Arc::new(InFile { segment: Arc::clone(segment), block }));
+            let (len, position) = (bytes.len(), Arc::new(SegmentBlock { segment: Arc::clone(segment), block }));
             let began = Instant::now();
-            black_box(L1::open_at(place, len, segment.shared_streams_of(block))?);
+            black_box(L1Block::open_at(position, len, segment.shared_streams_of(block))?);
             self.opening += began.elapsed();
-            self.block(&L1::open(bytes)?)?;
+            self.block(&L1Block::open(bytes)?)?;
         }
         Ok(())
     }
 
-    fn block(&mut self, block: &L1) -> Result<()> {
+    fn block(&mut self, block: &L1Block) -> Result<()> {
         let began = Instant::now();
         black_box(block.rows(Projection::ALL)?);
         self.decoding += began.elapsed();
@@ -98,7 +98,7 @@ impl Looked {
     }
 
     /// Reports the largest columns and the sum of the rest, each relative to `zstd` bytes.
-    fn report_columns(&self, report: &mut Report, zstd: f64) {
+    fn report_columns(&self, report: &mut BenchReport, zstd: f64) {
         let mut columns: Vec<(&str, u64)> = self.columns.iter().map(|(name, (stored, _))| (*name, *stored)).collect();
         columns.sort_by_key(|(_, stored)| std::cmp::Reverse(*stored));
         let all: u64 = columns.iter().map(|(_, stored)| stored).sum();
@@ -125,54 +125,54 @@ impl Looked {
 }
 
 /// Inspects every segment in the data directory of a stopped node.
-pub(super) fn report(report: &mut Report, data: &Path, shards: u32, lines: Baseline, clock: Clock) -> Result<()> {
-    let disk = FolderDisk::open(data)?;
-    let mut looked = Looked::default();
+pub(super) fn report(report: &mut BenchReport, data: &Path, shards: u32, lines: ZstdSize, clock: BenchClock) -> Result<()> {
+    let disk = DataDirDisk::open(data)?;
+    let mut totals = BlockTotals::default();
     for shard in (0..shards).map(ShardId) {
         let Some(newest) = snapshot::latest(&disk, shard)?.newest else { continue };
         for meta in &newest.snapshot.segments {
             clock.check()?;
-            looked.segment(&Arc::new(Segment::open(&disk, shard, meta)?))?;
+            totals.segment(&Arc::new(Segment::open(&disk, shard, meta)?))?;
         }
     }
-    if looked.blocks == 0 {
+    if totals.blocks == 0 {
         report.note("Blocks were not inspected, because no segment was sealed.".to_owned());
         return Ok(());
     }
-    looked.report_columns(report, lines.zstd_bytes as f64 * looked.rows as f64 / lines.rows as f64);
-    report.figure("number of segments", f64::from(looked.segments), "");
-    report.figure("number of blocks", f64::from(looked.blocks), "");
-    let opening = looked.opening.as_secs_f64() * 1e6 / f64::from(looked.blocks);
-    report.figure("time to open a block on one core", opening, "us").at_most(OPEN_AT_MOST);
-    let decoding = looked.raw_bytes as f64 / 1e6 / looked.decoding.as_secs_f64();
+    totals.report_columns(report, lines.zstd_bytes as f64 * totals.rows as f64 / lines.rows as f64);
+    report.figure("number of segments", f64::from(totals.segments), "");
+    report.figure("number of blocks", f64::from(totals.blocks), "");
+    let opening = totals.opening.as_secs_f64() * 1e6 / f64::from(totals.blocks);
+    report.figure("time to open a block on one core", opening, "us").at_most(OPEN_MICROS_MAX);
+    let decoding = totals.raw_bytes as f64 / 1e6 / totals.decoding.as_secs_f64();
     report
         .figure("block decoding throughput on one core, all columns", decoding, "MB/s uncompressed")
-        .at_least(DECODE_AT_LEAST);
+        .at_least(DECODE_RATE_MIN);
     Ok(())
 }
 
 /// The size of the same lines as sealed blocks and under `zstd -3`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Packing {
+pub(super) struct CompressedSizes {
     sealed: u64,
     zstd: u64,
 }
 
-impl Packing {
+impl CompressedSizes {
     /// Compresses the lines with `zstd -3` in input order, and as sealed blocks sorted by stream and time. The blocks also hold timestamps
     /// and metadata.
     pub(super) fn of(lines: &[Line]) -> Result<Self> {
-        let mut packed = Packed::new(Count(0))?;
+        let mut packed = LineCompressor::new(ByteCounter(0))?;
         lines.iter().try_for_each(|line| packed.line(&line.text))?;
         let tenant: Arc<str> = "bench".into();
         let labels = |line: &Line| Labels::new(line.labels.iter().map(|(name, value)| (name.as_str(), value.as_str())));
-        let place = |(at, line): (i64, &Line)| {
+        let position = |(at, line): (i64, &Line)| {
             let stream = Stream { tenant: Arc::clone(&tenant), labels: labels(line) };
-            (stream, line.timestamp.unwrap_or(at * APART), at)
+            (stream, line.timestamp.unwrap_or(at * TIMESTAMP_STEP), at)
         };
-        let mut rows: Vec<(Stream, i64, i64)> = (0..).zip(lines).map(place).collect();
+        let mut rows: Vec<(Stream, i64, i64)> = (0..).zip(lines).map(position).collect();
         rows.sort_unstable();
-        let (mut encoder, mut sealed) = (Encoder::new(), 0);
+        let (mut encoder, mut sealed) = (BlockEncoder::new(), 0);
         for (stream, timestamp, at) in &rows {
             let Line { text, metadata, .. } = &lines[usize::try_from(*at)?];
             let metadata = metadata.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
@@ -187,45 +187,45 @@ impl Packing {
         Ok(Self { sealed, zstd: packed.finish()?.0 })
     }
 
-    pub(super) fn report(self, report: &mut Report) {
+    pub(super) fn report(self, report: &mut BenchReport) {
         let (sealed, zstd) = (self.sealed as f64 / 1e6, self.zstd as f64 / 1e6);
         report
             .figure_over("size of the input file's lines as sealed blocks", sealed, "MB", zstd)
-            .at_most(PACKED_AT_MOST * zstd);
+            .at_most(SIZE_RATIO_MAX * zstd);
         report.figure("baseline: size of the input file's lines after zstd -3", zstd, "MB");
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use millpond_client::input::Generator;
+    use millpond_client::input::LineGenerator;
 
     use super::*;
 
     #[test]
     fn column_sizes_are_summed_over_blocks_and_reported() {
         let stream = Stream { tenant: "a".into(), labels: Labels::new([("b", "c")]) };
-        let mut looked = Looked::default();
+        let mut totals = BlockTotals::default();
         for block in 0..2 {
-            let mut encoder = Encoder::new();
-            for (at, line) in (0_u64..).zip(Generator::new(block).lines(500)) {
+            let mut encoder = BlockEncoder::new();
+            for (at, line) in (0_u64..).zip(LineGenerator::new(block).lines(500)) {
                 encoder.push(&stream, at, 1, line.text.as_bytes(), [].into_iter());
             }
-            looked.block(&L1::open(encoder.finish()).unwrap()).unwrap();
+            totals.block(&L1Block::open(encoder.finish()).unwrap()).unwrap();
         }
-        assert_eq!((looked.blocks, looked.rows), (2, 1_000));
-        let mut report = Report::new("query", "nothing");
-        looked.report_columns(&mut report, 1e6);
+        assert_eq!((totals.blocks, totals.rows), (2, 1_000));
+        let mut report = BenchReport::new("query", "nothing");
+        totals.report_columns(&mut report, 1e6);
         let text = report.text();
         assert!(text.contains("size of all block columns") && text.contains(" other columns"), "{text}");
     }
 
     #[test]
     fn lines_are_compressed_with_or_without_timestamps() {
-        let mut lines = Generator::new(9).lines(3_000);
-        let packing = Packing::of(&lines).unwrap();
+        let mut lines = LineGenerator::new(9).lines(3_000);
+        let packing = CompressedSizes::of(&lines).unwrap();
         assert!(packing.sealed > 10_000 && packing.sealed < 2 * packing.zstd, "{packing:?}");
         lines.iter_mut().for_each(|line| line.timestamp = Some(7));
-        assert!(Packing::of(&lines).unwrap().sealed < packing.sealed);
+        assert!(CompressedSizes::of(&lines).unwrap().sealed < packing.sealed);
     }
 }

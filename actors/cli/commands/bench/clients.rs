@@ -11,16 +11,16 @@ use anyhow::{Context as _, Result, ensure};
 use hyper::StatusCode;
 use hyper::header::RETRY_AFTER;
 use millpond_actors::testbed::local::LocalCluster;
-use millpond_client::http::{Answer, Client, Pusher};
-use millpond_client::input::Generator;
+use millpond_client::http::{HttpResponse, Client, Pusher};
+use millpond_client::input::LineGenerator;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::clock::Clock;
-use super::ingest::Push;
-use super::questions::{Expected, check};
-use super::rest::quiet;
-use super::{Report, quantile};
+use super::clock::BenchClock;
+use super::ingest::EncodedPush;
+use super::queries::{ExpectedResult, check};
+use super::settle::wait_until_idle;
+use super::{BenchReport, quantile};
 
 /// Number of concurrent query clients.
 const CLIENTS: u64 = 64;
@@ -29,36 +29,36 @@ const WRITERS: usize = 8;
 /// Duration of each of the three runs.
 const RUN: Duration = Duration::from_secs(15);
 /// How long a push is retried.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Retry delay if a 429 response has no `Retry-After` header.
-const WAIT: Duration = Duration::from_secs(1);
+const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Target for the p99 query latency during ingest, as a multiple of that without ingest.
-const SLOWER_AT_MOST: f64 = 5.0;
+const SLOWDOWN_MAX: f64 = 5.0;
 /// Target for the ingest rate during queries, as a fraction of that without queries.
-const RATE_AT_LEAST: f64 = 0.7;
+const RATE_FRACTION_MIN: f64 = 0.7;
 /// Number of wrong results to describe. The rest are only counted.
 const WRONG_SHOWN: usize = 5;
 
 /// A query that clients pick at random, with its expected result.
 #[derive(Clone, Debug)]
-pub(super) struct Request {
+pub(super) struct CheckedQuery {
     pub(super) name: String,
     pub(super) url: String,
-    pub(super) expected: Expected,
+    pub(super) expected: ExpectedResult,
 }
 
 /// The query clients and writers of the benchmark.
-pub(super) struct Crowd<'a> {
+pub(super) struct MixedLoad<'a> {
     pub(super) client: &'a Client,
     pub(super) cluster: &'a LocalCluster,
-    pub(super) requests: Arc<[Request]>,
+    pub(super) requests: Arc<[CheckedQuery]>,
     /// Sent repeatedly, each time with a new idempotency key.
-    pub(super) pushes: Arc<[Push]>,
+    pub(super) pushes: Arc<[EncodedPush]>,
 }
 
 /// The results of the query clients.
 #[derive(Debug, Default)]
-struct Answers {
+struct ClientResults {
     /// Latencies of correct responses, including retry delays.
     latencies: Vec<Duration>,
     /// Number of 429 responses.
@@ -66,21 +66,21 @@ struct Answers {
     wrong: Vec<String>,
 }
 
-impl Crowd<'_> {
+impl MixedLoad<'_> {
     /// Performs the three runs and reports them.
-    pub(super) async fn measure(&self, report: &mut Report, clock: Clock) -> Result<()> {
+    pub(super) async fn measure(&self, report: &mut BenchReport, clock: BenchClock) -> Result<()> {
         clock.phase("running each query once")?;
         for request in &*self.requests {
-            let answer = ask(self.client, request, Instant::now() + PATIENCE, &mut 0).await;
+            let answer = ask(self.client, request, Instant::now() + RETRY_TIMEOUT, &mut 0).await;
             answer.with_context(|| request.name.clone())?;
         }
         clock.phase(&format!("{CLIENTS} clients, no pushes"))?;
-        let alone = self.ask(1).await?;
+        let alone = self.run_clients(1).await?;
         clock.phase("ingest throughput without queries")?;
         let sent_alone = self.send("alone").await?;
-        quiet(self.cluster).await?;
+        wait_until_idle(self.cluster).await?;
         clock.phase(&format!("{CLIENTS} clients and pushes together"))?;
-        let (beside, sent_beside) = tokio::try_join!(self.ask(2), self.send("beside"))?;
+        let (beside, sent_beside) = tokio::try_join!(self.run_clients(2), self.send("beside"))?;
 
         let p99 = alone.report(report, "without ingest", None);
         beside.report(report, "during ingest", Some(p99));
@@ -93,20 +93,20 @@ impl Crowd<'_> {
                 "MB/s uncompressed",
                 rate(sent_alone),
             )
-            .at_least(RATE_AT_LEAST * rate(sent_alone));
+            .at_least(RATE_FRACTION_MIN * rate(sent_alone));
         Ok(())
     }
 
     /// Runs all clients. The same seed picks the same queries.
-    async fn ask(&self, seed: u64) -> Result<Answers> {
+    async fn run_clients(&self, seed: u64) -> Result<ClientResults> {
         let (until, mut tasks) = (Instant::now() + RUN, JoinSet::new());
         for at in 0..CLIENTS {
             let (client, requests) = (self.client.clone(), Arc::clone(&self.requests));
-            let mut draws = Generator::new(seed * CLIENTS + at);
+            let mut random = LineGenerator::new(seed * CLIENTS + at);
             tasks.spawn(async move {
-                let mut answers = Answers::default();
+                let mut answers = ClientResults::default();
                 while Instant::now() < until {
-                    let request = &requests[draws.draw() as usize % requests.len()];
+                    let request = &requests[random.next_u64() as usize % requests.len()];
                     match ask(&client, request, until, &mut answers.busy).await {
                         Ok(took) => answers.latencies.extend(took),
                         Err(error) => {
@@ -117,9 +117,9 @@ impl Crowd<'_> {
                 answers
             });
         }
-        let mut all = Answers::default();
+        let mut all = ClientResults::default();
         while let Some(answers) = tasks.join_next().await {
-            let Answers { latencies, busy, wrong } = answers.context("client task failed")?;
+            let ClientResults { latencies, busy, wrong } = answers.context("client task failed")?;
             all.latencies.extend(latencies);
             all.wrong.extend(wrong);
             all.busy += busy;
@@ -133,13 +133,13 @@ impl Crowd<'_> {
         let (next, acknowledged) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicU64::new(0)));
         let (until, mut tasks) = (Instant::now() + RUN, JoinSet::<Result<()>>::new());
         for writer in 0..WRITERS {
-            let mut pusher = Pusher::new(self.client.clone(), self.cluster.urls(), writer, PATIENCE);
+            let mut pusher = Pusher::new(self.client.clone(), self.cluster.urls(), writer, RETRY_TIMEOUT);
             let (pushes, next, acknowledged) = (Arc::clone(&self.pushes), Arc::clone(&next), Arc::clone(&acknowledged));
             tasks.spawn(async move {
                 while Instant::now() < until {
                     let at = next.fetch_add(1, Ordering::Relaxed);
                     let push = &pushes[at % pushes.len()];
-                    pusher.push_as(Some(&format!("{run}-{at}")), &push.body).await?;
+                    pusher.push_with_key(Some(&format!("{run}-{at}")), &push.body).await?;
                     if Instant::now() <= until {
                         acknowledged.fetch_add(push.line_bytes as u64, Ordering::Relaxed);
                     }
@@ -154,15 +154,15 @@ impl Crowd<'_> {
     }
 }
 
-impl Answers {
+impl ClientResults {
     /// Reports the latencies and returns the p99. If `alone` is given, checks the p99 against it.
-    fn report(&self, report: &mut Report, run: &str, alone: Option<Duration>) -> Duration {
+    fn report(&self, report: &mut BenchReport, run: &str, alone: Option<Duration>) -> Duration {
         let (p50, p99) = (quantile(&self.latencies, 0.5), quantile(&self.latencies, 0.99));
         report.figure(&format!("{CLIENTS} query clients {run}: correct responses"), self.latencies.len() as f64, "");
         report.milliseconds(&format!("{CLIENTS} query clients {run}: p50 latency"), p50);
         let figure = report.milliseconds(&format!("{CLIENTS} query clients {run}: p99 latency"), p99);
         if let Some(alone) = alone.map(|alone| alone.as_secs_f64() * 1e3) {
-            figure.over(alone).at_most(SLOWER_AT_MOST * alone);
+            figure.over(alone).at_most(SLOWDOWN_MAX * alone);
         }
         report.figure(
             &format!("{CLIENTS} query clients {run}: queries rejected by backpressure"),
@@ -181,11 +181,11 @@ impl Answers {
 }
 
 /// Returns the latency of a correct response, or `None` if the node was still busy when the run ended. Counts 429 responses in `busy`.
-async fn ask(client: &Client, request: &Request, until: Instant, busy: &mut u64) -> Result<Option<Duration>> {
+async fn ask(client: &Client, request: &CheckedQuery, until: Instant, busy: &mut u64) -> Result<Option<Duration>> {
     let began = Instant::now();
     loop {
         let answer = client.get(&request.url).await?;
-        let Some(wait) = room_after(&answer) else {
+        let Some(wait) = retry_delay(&answer) else {
             let took = began.elapsed();
             ensure!(answer.status.is_success(), "{}: {}", answer.status, answer.text());
             check(&request.expected, &serde_json::from_slice(&answer.body)?)?;
@@ -200,9 +200,9 @@ async fn ask(client: &Client, request: &Request, until: Instant, busy: &mut u64)
 }
 
 /// Returns the retry delay if the response is a 429.
-fn room_after(answer: &Answer) -> Option<Duration> {
+fn retry_delay(answer: &HttpResponse) -> Option<Duration> {
     let seconds = || answer.headers.get(RETRY_AFTER)?.to_str().ok()?.parse().ok();
-    (answer.status == StatusCode::TOO_MANY_REQUESTS).then(|| seconds().map_or(WAIT, Duration::from_secs))
+    (answer.status == StatusCode::TOO_MANY_REQUESTS).then(|| seconds().map_or(DEFAULT_RETRY_DELAY, Duration::from_secs))
 }
 
 #[cfg(test)]
@@ -216,25 +216,25 @@ mod tests {
     fn a_busy_node_is_retried_after_the_delay_that_it_requests() {
         let answer = |status, after: Option<&str>| {
             let headers: HeaderMap = after.map(|after| (RETRY_AFTER, after.parse().unwrap())).into_iter().collect();
-            room_after(&Answer { status, headers, body: Bytes::new() })
+            retry_delay(&HttpResponse { status, headers, body: Bytes::new() })
         };
         assert_eq!(answer(StatusCode::TOO_MANY_REQUESTS, Some("3")), Some(Duration::from_secs(3)));
-        assert_eq!(answer(StatusCode::TOO_MANY_REQUESTS, None), Some(WAIT));
+        assert_eq!(answer(StatusCode::TOO_MANY_REQUESTS, None), Some(DEFAULT_RETRY_DELAY));
         assert_eq!(answer(StatusCode::OK, None), None);
         assert_eq!(answer(StatusCode::SERVICE_UNAVAILABLE, Some("3")), None, "a 503 is an error, not backpressure");
     }
 
     #[test]
     fn query_latency_during_ingest_is_checked_against_the_idle_latency() {
-        let answers = |milliseconds, wrong| Answers {
+        let answers = |milliseconds, wrong| ClientResults {
             latencies: vec![Duration::from_millis(milliseconds); 3],
             busy: 2,
             wrong: vec!["not this".to_owned(); wrong],
         };
-        let mut report = Report::new("query", "nothing");
+        let mut report = BenchReport::new("query", "nothing");
         let alone = answers(10, 0).report(&mut report, "without ingest", None);
         answers(49, 0).report(&mut report, "during ingest", Some(alone));
-        assert!(report.misses() == 0 && report.is_right());
+        assert!(report.misses() == 0 && report.is_correct());
         answers(51, 7).report(&mut report, "during ingest", Some(alone));
         assert!(report.misses() == 1 && report.text().contains("and 2 more wrong results with 64 query clients"));
     }

@@ -7,12 +7,12 @@ use tokio::time::Instant;
 
 /// A benchmark's start time and deadline.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Clock {
+pub(super) struct BenchClock {
     began: Instant,
     pub(super) until: Instant,
 }
 
-impl Clock {
+impl BenchClock {
     pub(super) fn new(minutes: u64) -> Self {
         let began = Instant::now();
         Self { began, until: began + Duration::from_secs(60 * minutes) }

@@ -4,22 +4,22 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use super::Report;
+use super::BenchReport;
 
 /// Maximum size of the sample to compress.
 const SAMPLE_BYTES: usize = 32 << 20;
 /// How long the sample is compressed repeatedly.
 const SAMPLE_FOR: Duration = Duration::from_secs(3);
 /// Targets for the total CPU time, as pairs of node count and multiple of the baseline.
-const AT_MOST: [(u64, f64); 2] = [(1, 5.0), (3, 9.0)];
+const COST_RATIO_MAX: [(u64, f64); 2] = [(1, 5.0), (3, 9.0)];
 
 /// The zstd baseline. Measured before and after the load, because the speed of a shared host drifts.
-pub(super) struct Zstd {
+pub(super) struct ZstdBaseline {
     text: String,
     before: f64,
 }
 
-impl Zstd {
+impl ZstdBaseline {
     pub(super) fn before(lines: impl Iterator<Item = impl AsRef<str>>) -> Result<Self> {
         let mut text = String::new();
         for line in lines {
@@ -32,13 +32,13 @@ impl Zstd {
     }
 
     /// Reports `cost`, the CPU seconds per GB of all nodes, relative to the baseline.
-    pub(super) fn judge(self, report: &mut Report, nodes: u64, cost: f64) -> Result<()> {
+    pub(super) fn report(self, report: &mut BenchReport, nodes: u64, cost: f64) -> Result<()> {
         let after = seconds_per_gb(&self.text)?;
         report.figure("baseline: CPU time of zstd -3 on the same lines, before ingest", self.before, "s/GB");
         report.figure("baseline: CPU time of zstd -3 on the same lines, after ingest", after, "s/GB");
         let ratio =
             report.figure("ingest CPU time of all nodes, relative to zstd -3", cost / self.before.midpoint(after), "");
-        if let Some((_, most)) = AT_MOST.iter().find(|(of, _)| *of == nodes) {
+        if let Some((_, most)) = COST_RATIO_MAX.iter().find(|(of, _)| *of == nodes) {
             ratio.at_most(*most);
         }
         Ok(())

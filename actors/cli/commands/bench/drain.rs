@@ -5,24 +5,24 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use clap::Args as ClapArgs;
 use millpond::id::NodeId;
-use millpond_actors::testbed::local::{LocalCluster, Plan};
+use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec};
 use millpond_api::nodes::{ClusterReport, MemberReport};
 use millpond_client::http::Client;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::super::traffic::{Pressure, Traffic};
-use super::super::whole::{Glance, get};
+use super::super::traffic::{LoadProfile, Traffic};
+use super::super::replication_status::{ReplicationSnapshot, get};
 use super::super::{CredentialsArgs, NodesArgs, admin};
-use super::{ATTEMPT, Common, READY_WITHIN, Report, Scratch, lines, quantile};
+use super::{ATTEMPT_TIMEOUT, CommonBenchArgs, READY_TIMEOUT, BenchReport, ScratchDir, lines, quantile};
 
 /// How long a request is retried.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Duration of the baseline load before each drain.
-const BEFORE: Duration = Duration::from_secs(5);
+const BASELINE_DURATION: Duration = Duration::from_secs(5);
 /// Timeout for a node to be drained, or to lead a shard again afterwards.
 const DONE_WITHIN: Duration = Duration::from_secs(120);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Uncompressed bytes per request.
 const REQUEST_BYTES: usize = 4 << 10;
 
@@ -32,35 +32,35 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
     #[command(flatten)]
-    pub(super) common: Common,
+    pub(super) common: CommonBenchArgs,
 }
 
-pub(super) async fn run(args: &Args) -> Result<Report> {
+pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     let (lines, what) = lines(&args.common)?;
-    let scratch = Scratch::make(&args.common)?;
-    let client = Client::new(ATTEMPT);
+    let scratch = ScratchDir::make(&args.common)?;
+    let client = Client::new(ATTEMPT_TIMEOUT);
     let executable = std::env::current_exe().context("locating the millpond executable")?;
-    let folder = scratch.0.join("cluster");
+    let dir = scratch.0.join("cluster");
     let (settings, cluster_settings) = (String::new(), String::new());
-    let plan = Plan { executable, folder, nodes: 4, shards: 16, settings, cluster_settings, secure: false };
-    let cluster = LocalCluster::start(&plan, &client, READY_WITHIN).await?;
-    let traffic = Traffic::learn(lines, client.clone(), cluster.urls()).await?;
+    let plan = LocalClusterSpec { executable, dir, nodes: 4, shards: 16, settings, cluster_settings, secure: false };
+    let cluster = LocalCluster::start(&plan, &client, READY_TIMEOUT).await?;
+    let traffic = Traffic::discover(lines, client.clone(), cluster.urls()).await?;
     let pressure =
-        Pressure { writers_per_shard: 1, request_bytes: REQUEST_BYTES, patience: PATIENCE, bytes_per_second: None };
+        LoadProfile { writers_per_shard: 1, request_bytes: REQUEST_BYTES, retry_timeout: RETRY_TIMEOUT, bytes_per_second: None };
     let mut writers = traffic.start(pressure);
-    let (mut calm, mut drained, mut attempts) = (Vec::new(), Vec::new(), 0);
+    let (mut baseline_pauses, mut drained, mut attempts) = (Vec::new(), Vec::new(), 0);
     let pauses = |span: &std::ops::Range<Instant>| -> Vec<Duration> {
         traffic.shards().into_iter().filter_map(|shard| traffic.longest_pause(shard, span)).collect()
     };
     for round in 0..args.rounds {
         let node = round % cluster.nodes.len() as u64 + 1;
-        leads(&cluster, &client, node).await?;
+        wait_until_leading(&cluster, &client, node).await?;
         let from = Instant::now();
-        sleep(BEFORE).await;
+        sleep(BASELINE_DURATION).await;
         let began = Instant::now();
-        calm.extend(pauses(&(from..began)));
+        baseline_pauses.extend(pauses(&(from..began)));
         change(&cluster, node, "drain").await?;
-        empty(&cluster, &client, node).await?;
+        wait_until_empty(&cluster, &client, node).await?;
         let span = began..Instant::now();
         let of_round = pauses(&span);
         let longest = of_round.iter().max().copied().unwrap_or_default();
@@ -74,21 +74,21 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     }
     traffic.finish(writers).await?;
     drop(cluster);
-    calm.sort_unstable();
+    baseline_pauses.sort_unstable();
     drained.sort_unstable();
-    let mut report = Report::new(
+    let mut report = BenchReport::new(
         format!("Draining a node: 4 nodes, 16 shards, {} drains", args.rounds),
         format!("{what}; each shard receives one {REQUEST_BYTES}-byte request at a time"),
     );
     let millis = |of: Option<&Duration>| of.copied().unwrap_or_default().as_secs_f64() * 1e3;
-    let baseline = millis(calm.last());
+    let baseline = millis(baseline_pauses.last());
     report.figure_over("longest write pause of any shard during a drain", millis(drained.last()), "ms", baseline);
     report.figure("baseline: longest write pause in the 5 s before a drain", baseline, "ms");
     report.milliseconds("longest write pause during a drain, median across shards", quantile(&drained, 0.5));
     report.figure("maximum attempts per request during a drain", f64::from(attempts), "");
     let totals = traffic.totals();
     report.figure("write requests", totals.requests as f64, "");
-    report.figure("write retries", totals.again as f64, "");
+    report.figure("write retries", totals.retries as f64, "");
     Ok(report)
 }
 
@@ -98,38 +98,38 @@ async fn change(cluster: &LocalCluster, node: u64, action: &str) -> Result<()> {
 }
 
 /// Waits until the node leads a shard and no move is in progress.
-async fn leads(cluster: &LocalCluster, client: &Client, node: u64) -> Result<()> {
-    until(cluster, client, node, |_, glance| led(glance, node) > 0 && glance.is_whole()).await
+async fn wait_until_leading(cluster: &LocalCluster, client: &Client, node: u64) -> Result<()> {
+    wait_until(cluster, client, node, |_, snapshot| led(snapshot, node) > 0 && snapshot.is_fully_replicated()).await
 }
 
 /// Waits until the node is empty and no move is in progress.
-async fn empty(cluster: &LocalCluster, client: &Client, node: u64) -> Result<()> {
-    until(cluster, client, node, |member, glance| {
-        led(glance, node) == 0 && member.is_empty() && glance.moves.is_empty()
+async fn wait_until_empty(cluster: &LocalCluster, client: &Client, node: u64) -> Result<()> {
+    wait_until(cluster, client, node, |member, snapshot| {
+        led(snapshot, node) == 0 && member.is_empty() && snapshot.moves.is_empty()
     })
     .await
 }
 
-fn led(glance: &Glance, node: u64) -> usize {
-    glance.leads.get(&NodeId(node)).copied().unwrap_or(0)
+fn led(snapshot: &ReplicationSnapshot, node: u64) -> usize {
+    snapshot.leads.get(&NodeId(node)).copied().unwrap_or(0)
 }
 
-async fn until(
+async fn wait_until(
     cluster: &LocalCluster,
     client: &Client,
     node: u64,
-    so: impl Fn(&MemberReport, &Glance) -> bool,
+    condition: impl Fn(&MemberReport, &ReplicationSnapshot) -> bool,
 ) -> Result<()> {
     let (deadline, url) = (Instant::now() + DONE_WITHIN, &cluster.nodes[0].url);
     loop {
         let report: ClusterReport = get(client, &format!("{url}/api/v1/nodes")).await?;
-        let glance = Glance::take(client, &cluster.urls(), 16, 3).await?;
-        if so(admin::member(&report, node)?, &glance) {
+        let snapshot = ReplicationSnapshot::fetch(client, &cluster.urls(), 16, 3).await?;
+        if condition(admin::member(&report, node)?, &snapshot) {
             return Ok(());
         }
         if Instant::now() >= deadline {
-            bail!("node {node} did not reach the expected state within {DONE_WITHIN:?}: {}", glance.words());
+            bail!("node {node} did not reach the expected state within {DONE_WITHIN:?}: {}", snapshot.summary());
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

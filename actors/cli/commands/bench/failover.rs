@@ -10,17 +10,17 @@ use millpond_actors::testbed::observe;
 use millpond_client::http::Client;
 use tokio::time::{Instant, sleep};
 
-use super::super::traffic::{Pressure, Traffic};
-use super::{ATTEMPT, Common, READY_WITHIN, Report, Scratch, lines, quantile, start};
+use super::super::traffic::{LoadProfile, Traffic};
+use super::{ATTEMPT_TIMEOUT, CommonBenchArgs, READY_TIMEOUT, BenchReport, ScratchDir, lines, quantile, start};
 
 /// How long a request is retried.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Duration of the load before each kill, so that every shard is being written to.
-const WARM: Duration = Duration::from_secs(2);
+const WARM_UP: Duration = Duration::from_secs(2);
 /// Timeout for writes to resume.
 const RESUME_WITHIN: Duration = Duration::from_secs(30);
 /// Timeout for finding a node that leads a shard.
-const LEAD_WITHIN: Duration = Duration::from_secs(60);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(ClapArgs, Debug)]
 pub(super) struct Args {
@@ -31,25 +31,25 @@ pub(super) struct Args {
     #[arg(long)]
     silent: bool,
     #[command(flatten)]
-    pub(super) common: Common,
+    pub(super) common: CommonBenchArgs,
 }
 
-pub(super) async fn run(args: &Args) -> Result<Report> {
+pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     let (lines, what) = lines(&args.common)?;
-    let scratch = Scratch::make(&args.common)?;
-    let client = Client::new(ATTEMPT);
+    let scratch = ScratchDir::make(&args.common)?;
+    let client = Client::new(ATTEMPT_TIMEOUT);
     let mut cluster = start(&scratch, 3, 16, &client).await?;
     let urls = if args.silent { vec![cluster.nodes[0].url.clone()] } else { cluster.urls() };
-    let traffic = Traffic::learn(lines, client.clone(), urls).await?;
-    let mut writers = traffic.start(Pressure {
+    let traffic = Traffic::discover(lines, client.clone(), urls).await?;
+    let mut writers = traffic.start(LoadProfile {
         writers_per_shard: 1,
         request_bytes: 16 << 10,
-        patience: PATIENCE,
+        retry_timeout: RETRY_TIMEOUT,
         bytes_per_second: None,
     });
     let (mut worst, mut every) = (Vec::new(), Vec::new());
     for round in 0..args.rounds {
-        sleep(WARM).await;
+        sleep(WARM_UP).await;
         let (victim, led) = choose(&cluster, &client, &traffic, round, u64::from(args.silent)).await?;
         if args.silent { cluster.node(victim).freeze() } else { cluster.node(victim).kill() }?;
         let at = Instant::now();
@@ -63,7 +63,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
         worst.extend(pauses.last().copied());
         every.extend(pauses);
         if args.silent { cluster.node(victim).thaw() } else { cluster.node(victim).start() }?;
-        wait_ready(cluster.node(victim), &client, READY_WITHIN).await?;
+        wait_ready(cluster.node(victim), &client, READY_TIMEOUT).await?;
         while let Some(writer) = writers.try_join_next() {
             writer.context("writer task failed")??;
         }
@@ -76,7 +76,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     every.sort_unstable();
     let fault = if args.silent { "SIGSTOP" } else { "SIGKILL" };
     let bench = format!("Failover after {fault}: 3 nodes, 16 shards, {} rounds", args.rounds);
-    let mut report = Report::new(bench, format!("{what}; each shard receives one 16 KiB request at a time"));
+    let mut report = BenchReport::new(bench, format!("{what}; each shard receives one 16 KiB request at a time"));
     report.milliseconds("time until all affected shards accept writes, median round", quantile(&worst, 0.5));
     report.milliseconds(
         "time until all affected shards accept writes, slowest round",
@@ -84,7 +84,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     );
     report.milliseconds("time until an affected shard accepts writes, median across shards", quantile(&every, 0.5));
     let totals = traffic.totals();
-    report.figure("write retries", totals.again as f64, "");
+    report.figure("write retries", totals.retries as f64, "");
     report.figure("records acknowledged", totals.acknowledged as f64, "");
     Ok(report)
 }
@@ -98,10 +98,10 @@ async fn choose(
     spared: u64,
 ) -> Result<(u64, BTreeSet<u32>)> {
     let of = traffic.shards();
-    let deadline = Instant::now() + LEAD_WITHIN;
-    let mut turn = round;
+    let deadline = Instant::now() + LEADER_TIMEOUT;
+    let mut rotation = round;
     loop {
-        let wanted = turn % (cluster.nodes.len() as u64 - spared) + spared + 1;
+        let wanted = rotation % (cluster.nodes.len() as u64 - spared) + spared + 1;
         let views = observe::shards(client, &cluster.nodes[0].url).await?;
         let led: BTreeSet<u32> = views
             .iter()
@@ -115,7 +115,7 @@ async fn choose(
         if Instant::now() >= deadline {
             bail!("no node leads a shard that receives writes");
         }
-        turn += 1;
+        rotation += 1;
         sleep(Duration::from_millis(100)).await;
     }
 }

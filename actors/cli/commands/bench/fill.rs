@@ -11,19 +11,19 @@ use millpond_actors::testbed::local::wait_ready;
 use tokio::time::{Instant, sleep};
 
 use super::super::bytes_argument;
-use super::super::traffic::Pressure;
-use super::filled::{Filled, PATIENCE, Wanted};
-use super::rest::Held;
-use super::{Common, READY_WITHIN, Report, quantile};
+use super::super::traffic::LoadProfile;
+use super::filled::{FilledCluster, RETRY_TIMEOUT, FillSpec};
+use super::settle::NodeDataSize;
+use super::{CommonBenchArgs, READY_TIMEOUT, BenchReport, quantile};
 
 const NODE: u64 = 1;
 /// Bytes of lines per 100 bytes of WAL. Random base64 compresses to three quarters of its size.
-const LINES_PER_LOG_PERCENT: u64 = 134;
+const LINES_PER_WAL_PERCENT: u64 = 134;
 /// Extra head capacity for the data written between two polls, so that no head is sealed for being full.
-const HEADS_ROOM: u64 = 64 << 20;
+const HEAD_SLACK_BYTES: u64 = 64 << 20;
 /// Node memory as a multiple of the head size. Heads get less than a fifth of the memory, so this avoids sealing under memory pressure.
-const HEADS_OF_MEMORY: u64 = 8;
-const LOOK_EVERY: Duration = Duration::from_millis(25);
+const MEMORY_PER_HEAD_BYTE: u64 = 8;
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Timeout for filling the heads.
 const HEADS_FULL_WITHIN: Duration = Duration::from_secs(300);
 
@@ -39,16 +39,16 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
     #[command(flatten)]
-    pub(super) common: Common,
+    pub(super) common: CommonBenchArgs,
 }
 
-pub(super) async fn run(args: &Args) -> Result<Report> {
-    let heads = args.wal / 100 * LINES_PER_LOG_PERCENT;
-    let (head_max, log_max) = (heads + HEADS_ROOM, (4 * args.wal).max(1 << 30));
-    let memory = (HEADS_OF_MEMORY * head_max).max(limits::MEMORY_BYTES);
+pub(super) async fn run(args: &Args) -> Result<BenchReport> {
+    let heads = args.wal / 100 * LINES_PER_WAL_PERCENT;
+    let (head_max, wal_max) = (heads + HEAD_SLACK_BYTES, (4 * args.wal).max(1 << 30));
+    let memory = (MEMORY_PER_HEAD_BYTE * head_max).max(limits::MEMORY_BYTES);
     let settings =
-        format!("\nmemory_bytes = {memory}\n[limits]\nhead_bytes_max = {head_max}\nwal_bytes_max = {log_max}\n");
-    let wanted = Wanted {
+        format!("\nmemory_bytes = {memory}\n[limits]\nhead_bytes_max = {head_max}\nwal_bytes_max = {wal_max}\n");
+    let wanted = FillSpec {
         nodes: 1,
         sealed: args.sealed,
         on: NODE,
@@ -56,8 +56,8 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
         cluster_settings: String::new(),
         common: &args.common,
     };
-    let mut filled = Filled::make(wanted).await?;
-    let (mut ready, mut read, mut log_bytes, mut held) = (Vec::new(), Vec::new(), 0, Held::default());
+    let mut filled = FilledCluster::make(wanted).await?;
+    let (mut ready, mut read, mut log_bytes, mut held) = (Vec::new(), Vec::new(), 0, NodeDataSize::default());
     for round in 0..args.rounds {
         held = fill_heads(&mut filled, heads).await?;
         let node = filled.cluster.node(NODE);
@@ -67,20 +67,20 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
         read.push(began.elapsed());
         let began = Instant::now();
         node.start()?;
-        wait_ready(node, &filled.client, READY_WITHIN).await?;
+        wait_ready(node, &filled.client, READY_TIMEOUT).await?;
         ready.push(began.elapsed());
         eprintln!("round {}: ready after {:?}", round + 1, began.elapsed());
     }
     drop(filled);
     ready.sort_unstable();
     read.sort_unstable();
-    let Held { head_bytes, segments, segment_bytes, .. } = held;
-    let logged = head_bytes * 100 / LINES_PER_LOG_PERCENT;
+    let NodeDataSize { head_bytes, segments, segment_bytes, .. } = held;
+    let logged = head_bytes * 100 / LINES_PER_WAL_PERCENT;
     let data = format!(
         "{segment_bytes} bytes in {segments} segments of 16 shards; {head_bytes} bytes of unsealed lines, which take about \
          {logged} of the WAL's {log_bytes} bytes"
     );
-    let mut report = Report::new(format!("Restart after SIGKILL: 1 node, {} rounds", args.rounds), data);
+    let mut report = BenchReport::new(format!("Restart after SIGKILL: 1 node, {} rounds", args.rounds), data);
     let baseline = quantile(&read, 0.5).as_secs_f64();
     report.figure_over("time from restart until ready, median", quantile(&ready, 0.5).as_secs_f64(), "s", baseline);
     report.figure(
@@ -94,14 +94,14 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
 
 /// Writes until the heads hold `heads` bytes. Must run right before each kill, because idle heads are eventually sealed, which leaves
 /// nothing to replay.
-async fn fill_heads(filled: &mut Filled, heads: u64) -> Result<Held> {
+async fn fill_heads(filled: &mut FilledCluster, heads: u64) -> Result<NodeDataSize> {
     let (url, client) = (filled.cluster.node(NODE).url.clone(), &filled.client);
-    let mut held = Held::by(client, &url).await?;
+    let mut held = NodeDataSize::fetch(client, &url).await?;
     if held.head_bytes >= heads {
         return Ok(held);
     }
     let pressure =
-        Pressure { writers_per_shard: 1, request_bytes: 64 << 10, patience: PATIENCE, bytes_per_second: None };
+        LoadProfile { writers_per_shard: 1, request_bytes: 64 << 10, retry_timeout: RETRY_TIMEOUT, bytes_per_second: None };
     let (writers, deadline) = (filled.traffic.start(pressure), Instant::now() + HEADS_FULL_WITHIN);
     while held.head_bytes < heads {
         ensure!(
@@ -109,20 +109,20 @@ async fn fill_heads(filled: &mut Filled, heads: u64) -> Result<Held> {
             "timed out filling the heads: they hold {} of {heads} bytes",
             held.head_bytes
         );
-        sleep(LOOK_EVERY).await;
-        held = Held::by(client, &url).await?;
+        sleep(POLL_INTERVAL).await;
+        held = NodeDataSize::fetch(client, &url).await?;
     }
     filled.traffic.finish(writers).await?;
-    Held::by(client, &url).await
+    NodeDataSize::fetch(client, &url).await
 }
 
 /// Reads every file in a directory and returns the total size.
-fn read_through(folder: &Path) -> Result<u64> {
+fn read_through(dir: &Path) -> Result<u64> {
     let mut bytes = 0;
-    for file in fs::read_dir(folder).with_context(|| format!("reading {}", folder.display()))? {
+    for file in fs::read_dir(dir).with_context(|| format!("reading {}", dir.display()))? {
         bytes += fs::read(file?.path())?.len() as u64;
     }
-    ensure!(bytes > 0, "{} is empty", folder.display());
+    ensure!(bytes > 0, "{} is empty", dir.display());
     Ok(bytes)
 }
 
@@ -132,10 +132,10 @@ mod tests {
 
     #[test]
     fn every_file_in_a_directory_is_read() {
-        let folder = tempfile::tempdir().unwrap();
-        assert!(read_through(folder.path()).is_err());
-        fs::write(folder.path().join("a"), [1; 300]).unwrap();
-        fs::write(folder.path().join("b"), [1; 44]).unwrap();
-        assert_eq!(read_through(folder.path()).unwrap(), 344);
+        let dir = tempfile::tempdir().unwrap();
+        assert!(read_through(dir.path()).is_err());
+        fs::write(dir.path().join("a"), [1; 300]).unwrap();
+        fs::write(dir.path().join("b"), [1; 44]).unwrap();
+        assert_eq!(read_through(dir.path()).unwrap(), 344);
     }
 }

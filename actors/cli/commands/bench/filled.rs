@@ -7,31 +7,31 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
-use millpond_actors::testbed::local::{LocalCluster, Plan};
+use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec};
 use millpond_api::replicas::ReplicaStatus;
 use millpond_client::http::Client;
-use millpond_client::input::{Generator, Line};
+use millpond_client::input::{LineGenerator, Line};
 use tokio::time::{Instant, sleep};
 
-use super::super::traffic::{Pressure, Traffic};
-use super::super::whole::get;
-use super::rest::rested;
-use super::{ATTEMPT, Common, READY_WITHIN, Scratch};
+use super::super::traffic::{LoadProfile, Traffic};
+use super::super::replication_status::get;
+use super::settle::wait_until_settled;
+use super::{ATTEMPT_TIMEOUT, CommonBenchArgs, READY_TIMEOUT, ScratchDir};
 
 /// Characters per line. Each carries six random bits.
 const LINE_CHARACTERS: usize = 240;
 /// Total size of the lines. Far larger than a block, so that no block contains a line twice.
 const TEXT_BYTES: usize = 48 << 20;
 /// How long a request is retried.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Filling fails if nothing is sealed for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(120);
 /// File extension of segments.
-const SEGMENT: &str = "blocks";
+const SEGMENT_EXTENSION: &str = "blocks";
 
 /// The cluster and amount of data to set up.
-pub(super) struct Wanted<'a> {
+pub(super) struct FillSpec<'a> {
     pub(super) nodes: u64,
     /// Bytes of sealed segments that node `on` must hold.
     pub(super) sealed: u64,
@@ -40,42 +40,42 @@ pub(super) struct Wanted<'a> {
     pub(super) settings: String,
     /// Extra TOML for the cluster file.
     pub(super) cluster_settings: String,
-    pub(super) common: &'a Common,
+    pub(super) common: &'a CommonBenchArgs,
 }
 
 /// An idle cluster filled with data. On drop, the nodes are stopped before the directory is removed.
-pub(super) struct Filled {
+pub(super) struct FilledCluster {
     pub(super) cluster: LocalCluster,
     pub(super) client: Client,
     pub(super) traffic: Traffic,
     /// The segment files on the target node. `sealed` is their total size.
     pub(super) files: Vec<PathBuf>,
     pub(super) sealed: u64,
-    pub(super) scratch: Scratch,
+    pub(super) scratch: ScratchDir,
 }
 
-impl Filled {
-    pub(super) async fn make(wanted: Wanted<'_>) -> Result<Self> {
-        let Wanted { nodes, sealed, on, settings, cluster_settings, common } = wanted;
+impl FilledCluster {
+    pub(super) async fn make(wanted: FillSpec<'_>) -> Result<Self> {
+        let FillSpec { nodes, sealed, on, settings, cluster_settings, common } = wanted;
         ensure!(common.input.is_none(), "this benchmark generates its own lines: omit --input");
-        let scratch = Scratch::make(common)?;
-        let client = Client::new(ATTEMPT);
+        let scratch = ScratchDir::make(common)?;
+        let client = Client::new(ATTEMPT_TIMEOUT);
         let executable = std::env::current_exe().context("locating the millpond executable")?;
-        let plan = Plan {
+        let plan = LocalClusterSpec {
             executable,
-            folder: scratch.0.join("cluster"),
+            dir: scratch.0.join("cluster"),
             nodes,
             shards: 16,
             settings,
             cluster_settings,
             secure: false,
         };
-        let mut cluster = LocalCluster::start(&plan, &client, READY_WITHIN).await?;
-        let traffic = Traffic::learn(incompressible(1, TEXT_BYTES), client.clone(), cluster.urls()).await?;
+        let mut cluster = LocalCluster::start(&plan, &client, READY_TIMEOUT).await?;
+        let traffic = Traffic::discover(incompressible(1, TEXT_BYTES), client.clone(), cluster.urls()).await?;
         let (url, data) = (cluster.node(on).url.clone(), cluster.node(on).data.clone());
         fill(&traffic, &client, &url, sealed).await?;
         // Wait until the idle heads are sealed too, so that the segments stop changing.
-        rested(&cluster, &client).await?;
+        wait_until_settled(&cluster, &client).await?;
         let files = segment_files(&data)?;
         let sealed = files.iter().map(|file| Ok(fs::metadata(file)?.len())).sum::<Result<u64>>()?;
         Ok(Self { cluster, client, traffic, files, sealed, scratch })
@@ -93,18 +93,18 @@ async fn fill(traffic: &Traffic, client: &Client, url: &str, sealed: u64) -> Res
     let bar = ProgressBar::new(sealed);
     bar.set_style(ProgressStyle::with_template("filling {bar:40} {bytes}/{total_bytes}").expect("a valid template"));
     let pressure =
-        Pressure { writers_per_shard: 1, request_bytes: 512 << 10, patience: PATIENCE, bytes_per_second: None };
+        LoadProfile { writers_per_shard: 1, request_bytes: 512 << 10, retry_timeout: RETRY_TIMEOUT, bytes_per_second: None };
     let mut writers = traffic.start(pressure);
     let (mut most, mut at) = (0, Instant::now());
     while most < sealed {
-        let standings: Vec<ReplicaStatus> = get(client, &format!("{url}/api/v1/replicas")).await?;
-        let now: u64 = standings.iter().map(|standing| standing.segment_bytes).sum();
+        let reports: Vec<ReplicaStatus> = get(client, &format!("{url}/api/v1/replicas")).await?;
+        let now: u64 = reports.iter().map(|report| report.segment_bytes).sum();
         if now > most {
             (most, at) = (now, Instant::now());
         }
         ensure!(at.elapsed() < STALLED_AFTER, "nothing was sealed for {STALLED_AFTER:?}");
         bar.set_position(most);
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         while let Some(writer) = writers.try_join_next() {
             writer.context("writer task failed")??;
         }
@@ -116,11 +116,11 @@ async fn fill(traffic: &Traffic, client: &Client, url: &str, sealed: u64) -> Res
 /// Generates lines of random base64 characters in a single stream.
 fn incompressible(seed: u64, bytes: usize) -> Vec<Line> {
     const CHARACTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut draw = Generator::new(seed);
+    let mut random = LineGenerator::new(seed);
     let mut line = || {
         let mut text = String::with_capacity(LINE_CHARACTERS);
         while text.len() < LINE_CHARACTERS {
-            let bits = draw.draw();
+            let bits = random.next_u64();
             text.extend((0..10).map(|at| char::from(CHARACTERS[(bits >> (6 * at)) as usize % 64])));
         }
         Line { labels: vec![("service_name".to_owned(), "fill".to_owned())], text, ..Line::default() }
@@ -135,7 +135,7 @@ fn segment_files(data: &Path) -> Result<Vec<PathBuf>> {
     for shard in fs::read_dir(&shards).with_context(|| format!("reading {}", shards.display()))? {
         for file in fs::read_dir(shard?.path())? {
             let file = file?.path();
-            if file.extension().is_some_and(|extension| extension == SEGMENT) {
+            if file.extension().is_some_and(|extension| extension == SEGMENT_EXTENSION) {
                 files.push(file);
             }
         }
@@ -159,11 +159,11 @@ mod tests {
 
     #[test]
     fn segments_are_found_in_the_shard_directories() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir_all(folder.path().join("shards/3")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir_all(dir.path().join("shards/3")).unwrap();
         for name in ["shards/3/1-2.blocks", "shards/3/9.snapshot", "shards/3/3-4.blocks.part"] {
-            fs::write(folder.path().join(name), "x").unwrap();
+            fs::write(dir.path().join(name), "x").unwrap();
         }
-        assert_eq!(segment_files(folder.path()).unwrap(), [folder.path().join("shards/3/1-2.blocks")]);
+        assert_eq!(segment_files(dir.path()).unwrap(), [dir.path().join("shards/3/1-2.blocks")]);
     }
 }

@@ -7,8 +7,8 @@ use clap::Args as ClapArgs;
 use millpond_client::http::Client;
 use tokio::time::{Instant, sleep};
 
-use super::rest::quiet;
-use super::{ATTEMPT, Common, Report, Scratch, start};
+use super::settle::wait_until_idle;
+use super::{ATTEMPT_TIMEOUT, CommonBenchArgs, BenchReport, ScratchDir, start};
 
 #[derive(ClapArgs, Debug)]
 pub(super) struct Args {
@@ -19,19 +19,19 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
     #[command(flatten)]
-    pub(super) common: Common,
+    pub(super) common: CommonBenchArgs,
 }
 
-pub(super) async fn run(args: &Args) -> Result<Report> {
-    let scratch = Scratch::make(&args.common)?;
-    let client = Client::new(ATTEMPT);
+pub(super) async fn run(args: &Args) -> Result<BenchReport> {
+    let scratch = ScratchDir::make(&args.common)?;
+    let client = Client::new(ATTEMPT_TIMEOUT);
     let cluster = start(&scratch, 3, args.shards, &client).await?;
-    quiet(&cluster).await?;
+    wait_until_idle(&cluster).await?;
     let before = cluster.nodes.iter().map(|node| node.cpu()).collect::<Result<Vec<Duration>, _>>()?;
     let began = Instant::now();
     sleep(Duration::from_secs(args.seconds)).await;
     let took = began.elapsed().as_secs_f64();
-    let mut report = Report::new(
+    let mut report = BenchReport::new(
         format!("Idle cluster: 3 nodes, {} shards", args.shards),
         format!("no ingest or queries for {took:.0} s"),
     );

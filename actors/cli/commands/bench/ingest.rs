@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use clap::Args as ClapArgs;
 use indicatif::{ProgressBar, ProgressStyle};
-use millpond_actors::testbed::dialect::Dialect;
+use millpond_actors::testbed::encoders::WireProtocol;
 use millpond_actors::testbed::local::LocalCluster;
 use millpond_client::http::{self, Client, Pusher, StreamBody};
 use millpond_client::input::Line;
@@ -19,19 +19,19 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use super::super::{bytes_argument, counted, now, selector};
-use super::cost::Zstd;
-use super::rest::rested;
-use super::{ATTEMPT, Common, MEMORY_AT_MOST, Report, Scratch, amplification, lines, quantile, start_secured};
+use super::super::{bytes_argument, pluralize, now, selector};
+use super::cost::ZstdBaseline;
+use super::settle::wait_until_settled;
+use super::{ATTEMPT_TIMEOUT, CommonBenchArgs, MEMORY_MAX_MB, BenchReport, ScratchDir, amplification, lines, quantile, start_secured};
 
 /// Uncompressed bytes of lines per push.
 pub(super) const PUSH_BYTES: usize = 1 << 20;
 /// Bytes that the append baseline writes between syncs.
 const GROUP_BYTES: usize = 4 << 20;
 /// How long a push is retried.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Target p99 push latency at half the maximum rate, in milliseconds.
-const P99_AT_MOST: f64 = 30.0;
+const P99_MILLIS_MAX: f64 = 30.0;
 
 #[derive(ClapArgs, Debug)]
 pub(super) struct Args {
@@ -49,26 +49,26 @@ pub(super) struct Args {
     secure: bool,
     /// Compare the CPU cost of these protocols with Loki's push API; without a name, compares all protocols
     #[arg(long, value_name = "NAME", num_args = 0.., value_delimiter = ',', conflicts_with = "secure")]
-    protocol: Option<Vec<Dialect>>,
+    protocol: Option<Vec<WireProtocol>>,
     #[command(flatten)]
-    pub(super) common: Common,
+    pub(super) common: CommonBenchArgs,
 }
 
 /// An encoded push request.
 #[derive(Clone, Debug)]
-pub(super) struct Push {
+pub(super) struct EncodedPush {
     pub(super) body: Bytes,
     pub(super) line_bytes: usize,
 }
 
 /// The measurements of one load run.
-pub(super) struct Loaded {
+pub(super) struct LoadResult {
     pub(super) took: Duration,
     pub(super) line_bytes: u64,
     pub(super) latencies: Vec<Duration>,
 }
 
-pub(super) async fn run(args: &Args) -> Result<Report> {
+pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     if let Some(chosen) = &args.protocol {
         return super::protocols::run(args, chosen).await;
     }
@@ -80,23 +80,23 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
         "{what}, repeated to {line_bytes} bytes and sent in {} pushes totalling {sent_bytes} bytes",
         pushes.len()
     );
-    let mut report = Report::new(
+    let mut report = BenchReport::new(
         format!(
             "Ingest: {}, {} writers{}",
-            counted(args.nodes, "nodes"),
+            pluralize(args.nodes, "nodes"),
             args.writers,
             if args.secure { ", TLS and tokens" } else { "" }
         ),
         data,
     );
 
-    let zstd = Zstd::before(lines.iter().map(|line| &line.text))?;
-    let scratch = Scratch::make(&args.common)?;
-    let (cluster, client) = start_secured(&scratch, args.nodes, args.secure, ATTEMPT).await?;
+    let zstd = ZstdBaseline::before(lines.iter().map(|line| &line.text))?;
+    let scratch = ScratchDir::make(&args.common)?;
+    let (cluster, client) = start_secured(&scratch, args.nodes, args.secure, ATTEMPT_TIMEOUT).await?;
     let cpu_before = cluster.cpu()?;
     let loaded = load(&cluster, &client, bar(line_bytes), pushes.iter().cloned(), args.writers).await?;
     let cpu_acknowledged = cluster.cpu()?.saturating_sub(cpu_before);
-    let rested = rested(&cluster, &client).await?;
+    let rested = wait_until_settled(&cluster, &client).await?;
     let cpu = cluster.cpu()?.saturating_sub(cpu_before);
     let disk: u64 = cluster.nodes.iter().map(|node| node.disk_bytes()).sum();
     let peaks = cluster.nodes.iter().map(|node| node.resident_bytes().map(|(_, peak)| peak));
@@ -132,14 +132,14 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
         "s/GB",
     );
     report.figure("baseline: CPU time to decode the request bodies", decode_cost, "s/GB");
-    zstd.judge(&mut report, args.nodes, cpu.as_secs_f64() / gb)?;
+    zstd.report(&mut report, args.nodes, cpu.as_secs_f64() / gb)?;
     let mut sorted = loaded.latencies;
     sorted.sort_unstable();
     report.milliseconds("push latency at full throughput, p50", quantile(&sorted, 0.5));
     report.milliseconds("push latency at full throughput, p99", quantile(&sorted, 0.99));
     report.figure_over("disk usage of all nodes", disk as f64 / 1e6, "MB", sent_bytes as f64 / 1e6);
     report.figure("baseline: size of the request bodies", sent_bytes as f64 / 1e6, "MB");
-    report.figure("peak memory of any node", peak as f64 / 1e6, "MB").at_most(MEMORY_AT_MOST);
+    report.figure("peak memory of any node", peak as f64 / 1e6, "MB").at_most(MEMORY_MAX_MB);
     report.figure("nodes were idle when measured (1 = yes, 0 = no)", f64::from(u8::from(rested)), "");
     drop(scratch);
     at_half_rate(&mut report, args, pushes, 2 * loaded.took).await?;
@@ -148,28 +148,28 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
 
 /// Sends the pushes to a fresh cluster, evenly spaced across `over`. The load is open-loop: no push waits for another, and latency is
 /// measured from the scheduled send time.
-async fn at_half_rate(report: &mut Report, args: &Args, pushes: Vec<Push>, over: Duration) -> Result<()> {
-    let scratch = Scratch::make(&args.common)?;
-    let (cluster, client) = start_secured(&scratch, args.nodes, args.secure, ATTEMPT).await?;
+async fn at_half_rate(report: &mut BenchReport, args: &Args, pushes: Vec<EncodedPush>, over: Duration) -> Result<()> {
+    let scratch = ScratchDir::make(&args.common)?;
+    let (cluster, client) = start_secured(&scratch, args.nodes, args.secure, ATTEMPT_TIMEOUT).await?;
     let bar = bar(pushes.iter().map(|push| push.line_bytes as u64).sum());
     let (every, mut due, mut tasks) = (over / u32::try_from(pushes.len().max(1))?, Instant::now(), JoinSet::new());
     for (number, push) in pushes.into_iter().enumerate() {
         due += every;
         sleep_until(due).await;
         bar.inc(push.line_bytes as u64);
-        let mut pusher = Pusher::new(client.clone(), cluster.urls(), number, PATIENCE);
+        let mut pusher = Pusher::new(client.clone(), cluster.urls(), number, RETRY_TIMEOUT);
         tasks.spawn(async move { pusher.push(&push.body).await.map(|_| due.elapsed()) });
     }
     let mut latencies = tasks.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
     bar.finish_and_clear();
     latencies.sort_unstable();
     report.milliseconds("push latency at half throughput, p50", quantile(&latencies, 0.5));
-    report.milliseconds("push latency at half throughput, p99", quantile(&latencies, 0.99)).at_most(P99_AT_MOST);
+    report.milliseconds("push latency at half throughput, p99", quantile(&latencies, 0.99)).at_most(P99_MILLIS_MAX);
     Ok(())
 }
 
 /// Encodes the lines, repeated to at least `bytes`, as pushes. Each record has a unique timestamp, so no push is deduplicated as a retry.
-fn prepare(lines: &[Line], bytes: u64) -> Vec<Push> {
+fn prepare(lines: &[Line], bytes: u64) -> Vec<EncodedPush> {
     let selectors: Vec<String> = lines
         .iter()
         .map(|line| selector(line.labels.iter().map(|(name, value)| (name.as_str(), value.as_str()))))
@@ -186,7 +186,7 @@ fn prepare(lines: &[Line], bytes: u64) -> Vec<Push> {
             timestamp += 1;
             line_bytes += line.text.len();
         }
-        pushes.push(Push { body: http::encode(streams.values()), line_bytes });
+        pushes.push(EncodedPush { body: http::encode(streams.values()), line_bytes });
         total += line_bytes as u64;
     }
     pushes
@@ -206,15 +206,15 @@ pub(super) async fn load(
     cluster: &LocalCluster,
     client: &Client,
     bar: ProgressBar,
-    pushes: impl Iterator<Item = Push>,
+    pushes: impl Iterator<Item = EncodedPush>,
     writers: usize,
-) -> Result<Loaded> {
-    let (sender, receiver) = mpsc::channel::<Push>(writers);
+) -> Result<LoadResult> {
+    let (sender, receiver) = mpsc::channel::<EncodedPush>(writers);
     let receiver = std::sync::Arc::new(tokio::sync::Mutex::new(receiver));
     let mut tasks: JoinSet<Result<Vec<Duration>>> = JoinSet::new();
     for writer in 0..writers {
         let (receiver, bar) = (receiver.clone(), bar.clone());
-        let mut pusher = Pusher::new(client.clone(), cluster.urls(), writer, PATIENCE);
+        let mut pusher = Pusher::new(client.clone(), cluster.urls(), writer, RETRY_TIMEOUT);
         tasks.spawn(async move {
             let mut latencies = Vec::new();
             loop {
@@ -241,11 +241,11 @@ pub(super) async fn load(
     }
     let took = began.elapsed();
     bar.finish_and_clear();
-    Ok(Loaded { took, line_bytes, latencies })
+    Ok(LoadResult { took, line_bytes, latencies })
 }
 
 /// Returns the single-core time to decompress and decode every push.
-fn decode_only(pushes: &[Push]) -> Result<Duration> {
+fn decode_only(pushes: &[EncodedPush]) -> Result<Duration> {
     let began = Instant::now();
     let mut bytes = 0;
     for push in pushes {
@@ -303,7 +303,7 @@ mod wire {
 }
 
 /// Returns the time to append every body to a file, with an fdatasync every 4 MiB.
-fn append_only(path: &Path, pushes: &[Push]) -> Result<Duration> {
+fn append_only(path: &Path, pushes: &[EncodedPush]) -> Result<Duration> {
     let mut file = File::create(path).with_context(|| format!("creating {}", path.display()))?;
     let began = Instant::now();
     let mut unsynced = 0;
@@ -321,13 +321,13 @@ fn append_only(path: &Path, pushes: &[Push]) -> Result<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use millpond_client::input::Generator;
+    use millpond_client::input::LineGenerator;
 
     use super::*;
 
     #[test]
     fn pushes_have_the_requested_size_and_are_all_different() {
-        let pushes = prepare(&Generator::new(3).lines(1_000), 3_000_000);
+        let pushes = prepare(&LineGenerator::new(3).lines(1_000), 3_000_000);
         assert_eq!(pushes.len(), 3);
         assert!(pushes.iter().all(|push| (PUSH_BYTES..PUSH_BYTES + 1_024).contains(&push.line_bytes)));
         assert!(pushes[0].body != pushes[1].body && pushes[1].body != pushes[2].body);

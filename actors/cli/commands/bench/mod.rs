@@ -1,7 +1,7 @@
 //! `millpond bench`: the built-in benchmarks. Each prints the hardware, the data set, its results, and baselines measured in the same run.
 
 mod amplification;
-mod ask;
+mod query_runner;
 mod blocks;
 mod clients;
 mod clock;
@@ -13,17 +13,17 @@ mod filled;
 mod idle;
 mod ingest;
 mod overload;
-mod plain;
+mod reference;
 mod protocols;
 mod query;
-mod questions;
+mod queries;
 mod read;
 mod rehome;
 mod report;
 mod requests;
-mod rest;
-mod set;
-mod spellings;
+mod settle;
+mod data_set;
+mod json_styles;
 mod streams;
 mod tenants;
 mod token;
@@ -37,20 +37,20 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
-use millpond_actors::testbed::local::{LocalCluster, Plan};
+use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec};
 use millpond_client::http::Client;
-use millpond_client::input::{self, Generator, Line};
+use millpond_client::input::{self, LineGenerator, Line};
 
-use report::Report;
+use report::BenchReport;
 
 /// Timeout for nodes to become ready.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for one attempt. A node responds with 504 before it expires.
-const ATTEMPT: Duration = Duration::from_secs(15);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Number of lines to generate. Benchmarks repeat them as needed.
 const GENERATED_LINES: usize = 400_000;
 /// Target for a node's peak memory under load, in MB.
-const MEMORY_AT_MOST: f64 = (400 << 20) as f64 / 1e6;
+const MEMORY_MAX_MB: f64 = (400 << 20) as f64 / 1e6;
 
 /// Run benchmarks on this host
 #[derive(ClapArgs, Debug)]
@@ -107,13 +107,13 @@ enum Bench {
 
 /// Arguments shared by the benchmarks.
 #[derive(ClapArgs, Clone, Debug)]
-struct Common {
+struct CommonBenchArgs {
     /// Print the results as JSON
     #[arg(long)]
     json: bool,
     /// Empty directory for temporary data, on the disk that you want to measure
     #[arg(long, value_name = "DIR")]
-    folder: Option<PathBuf>,
+    dir: Option<PathBuf>,
     /// File of lines to send instead of generated ones: plain text or NDJSON, optionally compressed (.gz, .zst)
     #[arg(long, value_name = "FILE")]
     input: Option<PathBuf>,
@@ -142,24 +142,24 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     } else {
         print!("{}", report.text());
     }
-    let failed = !report.is_right() || is_strict && report.misses() > 0;
+    let failed = !report.is_correct() || is_strict && report.misses() > 0;
     Ok(if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 /// The benchmark's working directory. Removed on drop.
-struct Scratch(PathBuf);
+struct ScratchDir(PathBuf);
 
-impl Scratch {
-    fn make(common: &Common) -> Result<Self> {
+impl ScratchDir {
+    fn make(common: &CommonBenchArgs) -> Result<Self> {
         let name = format!("millpond-bench-{}", std::process::id());
-        let path = common.folder.clone().unwrap_or_else(|| std::env::temp_dir().join(name));
+        let path = common.dir.clone().unwrap_or_else(|| std::env::temp_dir().join(name));
         fs::create_dir_all(&path).with_context(|| format!("creating {}", path.display()))?;
         ensure!(path.read_dir()?.next().is_none(), "{} is not empty: choose another --folder", path.display());
         Ok(Self(path))
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
             eprintln!("removing {}: {error}", self.0.display());
@@ -167,22 +167,22 @@ impl Drop for Scratch {
     }
 }
 
-async fn start(scratch: &Scratch, nodes: u64, shards: u32, client: &Client) -> Result<LocalCluster> {
+async fn start(scratch: &ScratchDir, nodes: u64, shards: u32, client: &Client) -> Result<LocalCluster> {
     start_with(scratch, nodes, shards, "", client).await
 }
 
 /// Starts a cluster and returns it with a client. If `secure` is set, it uses TLS and tokens.
 async fn start_secured(
-    scratch: &Scratch,
+    scratch: &ScratchDir,
     nodes: u64,
     secure: bool,
     attempt: Duration,
 ) -> Result<(LocalCluster, Client)> {
     let executable = std::env::current_exe().context("locating the millpond executable")?;
-    let plan = Plan { nodes, secure, ..Plan::three(executable, scratch.0.join("cluster")) };
+    let plan = LocalClusterSpec { nodes, secure, ..LocalClusterSpec::three(executable, scratch.0.join("cluster")) };
     let mut cluster = LocalCluster::prepare(&plan)?;
-    let client = Client::with(attempt, cluster.credentials()?);
-    cluster.start_all(&client, READY_WITHIN).await?;
+    let client = Client::with_credentials(attempt, cluster.credentials()?);
+    cluster.start_all(&client, READY_TIMEOUT).await?;
     if !secure {
         return Ok((cluster, client));
     }
@@ -192,23 +192,23 @@ async fn start_secured(
 
 /// Like [`start`], but appends `settings` to each node's configuration file.
 async fn start_with(
-    scratch: &Scratch,
+    scratch: &ScratchDir,
     nodes: u64,
     shards: u32,
     settings: &str,
     client: &Client,
 ) -> Result<LocalCluster> {
     let executable = std::env::current_exe().context("locating the millpond executable")?;
-    let folder = scratch.0.join("cluster");
+    let dir = scratch.0.join("cluster");
     let (settings, cluster_settings) = (settings.to_owned(), String::new());
-    let plan = Plan { executable, folder, nodes, shards, settings, cluster_settings, secure: false };
-    Ok(LocalCluster::start(&plan, client, READY_WITHIN).await?)
+    let plan = LocalClusterSpec { executable, dir, nodes, shards, settings, cluster_settings, secure: false };
+    Ok(LocalCluster::start(&plan, client, READY_TIMEOUT).await?)
 }
 
 /// Returns the lines to send and a description of them.
-fn lines(common: &Common) -> Result<(Vec<Line>, String)> {
+fn lines(common: &CommonBenchArgs) -> Result<(Vec<Line>, String)> {
     let Some(path) = &common.input else {
-        let lines = Generator::new(1).lines(GENERATED_LINES);
+        let lines = LineGenerator::new(1).lines(GENERATED_LINES);
         return Ok((lines, format!("{GENERATED_LINES} generated lines, seed 1")));
     };
     let mut lines = input::read_all(path, 1 << 30).with_context(|| format!("reading {}", path.display()))?;

@@ -12,20 +12,20 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::requests::body;
-use super::wire::{Reply, Wire};
-use super::{ATTEMPT, Common, Report, Scratch, quantile, start};
+use super::wire::{Reply, RawHttpClient};
+use super::{ATTEMPT_TIMEOUT, CommonBenchArgs, BenchReport, ScratchDir, quantile, start};
 
 /// Number of senders in the baseline run.
-const FEW: usize = 64;
+const BASELINE_SENDERS: usize = 64;
 /// Target for the stored rate under overload, as a fraction of the baseline.
-const KEPT_AT_LEAST: f64 = 0.8;
+const RATE_FRACTION_MIN: f64 = 0.8;
 /// Target p99 latency of a rejection, in milliseconds.
-const REFUSED_AT_MOST: f64 = 100.0;
+const REJECTION_MILLIS_MAX: f64 = 100.0;
 /// Target p95 latency of a cheap query, in milliseconds.
-const QUERY_AT_MOST: f64 = 50.0;
+const QUERY_MILLIS_MAX: f64 = 50.0;
 /// A cheap query: the last lines of one stream.
 const QUERY: &str = "/loki/api/v1/query_range?query=%7Bapp%3D%22login%22%2Chost%3D%22h7%22%7D&limit=10&since=60s";
-const QUERY_EVERY: Duration = Duration::from_millis(100);
+const QUERY_INTERVAL: Duration = Duration::from_millis(100);
 /// Time allowed after the load for latency to return to normal.
 const RECOVERED_WITHIN: Duration = Duration::from_secs(1);
 
@@ -41,42 +41,42 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 1)]
     records: usize,
     #[command(flatten)]
-    pub(super) common: Common,
+    pub(super) common: CommonBenchArgs,
 }
 
-pub(super) async fn run(args: &Args) -> Result<Report> {
+pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     let data = format!(
         "JSON pushes of short lines, {} per request, for {} s per connection count",
         args.records, args.seconds
     );
-    let mut report = Report::new("Overload: 1 node".to_owned(), data);
-    let scratch = Scratch::make(&args.common)?;
-    let client = Client::new(ATTEMPT);
+    let mut report = BenchReport::new("Overload: 1 node".to_owned(), data);
+    let scratch = ScratchDir::make(&args.common)?;
+    let client = Client::new(ATTEMPT_TIMEOUT);
     let mut cluster = start(&scratch, 1, 16, &client).await?;
     let url = cluster.urls().remove(0);
     let address: SocketAddr = url.trim_start_matches("http://").parse().context("parsing the node address")?;
     let length = Duration::from_secs(args.seconds);
 
-    let best = press(address, FEW, args.records, length).await?;
+    let best = run_overload(address, BASELINE_SENDERS, args.records, length).await?;
     let mut stored = best.stored;
-    report.figure(&format!("baseline: throughput with {FEW} connections"), best.rate(length), "requests/s");
+    report.figure(&format!("baseline: throughput with {BASELINE_SENDERS} connections"), best.rate(length), "requests/s");
     for connections in &args.connections {
-        let quiet = asked(address, 20).await?;
-        let pressed = press(address, *connections, args.records, length).await?;
-        stored += pressed.stored;
+        let quiet = query_latencies(address, 20).await?;
+        let result = run_overload(address, *connections, args.records, length).await?;
+        stored += result.stored;
         sleep(RECOVERED_WITHIN).await;
-        let after = asked(address, 20).await?;
+        let after = query_latencies(address, 20).await?;
         let of = |what: &str| format!("{connections} connections: {what}");
         report
-            .figure_over(&of("throughput"), pressed.rate(length), "requests/s", best.rate(length))
-            .at_least(KEPT_AT_LEAST * best.rate(length));
-        report.figure(&of("rejection rate"), pressed.refused.len() as f64 / length.as_secs_f64(), "requests/s");
-        let most = quantile(&pressed.refused, 0.99);
-        report.milliseconds(&of("latency of rejected pushes, p99"), most).at_most(REFUSED_AT_MOST);
-        report.figure(&of("rejections without a Retry-After header"), pressed.curt as f64, "").at_most(0.0);
+            .figure_over(&of("throughput"), result.rate(length), "requests/s", best.rate(length))
+            .at_least(RATE_FRACTION_MIN * best.rate(length));
+        report.figure(&of("rejection rate"), result.refused.len() as f64 / length.as_secs_f64(), "requests/s");
+        let most = quantile(&result.refused, 0.99);
+        report.milliseconds(&of("latency of rejected pushes, p99"), most).at_most(REJECTION_MILLIS_MAX);
+        report.figure(&of("rejections without a Retry-After header"), result.without_retry_after as f64, "").at_most(0.0);
         report
-            .milliseconds(&of("latency of a small query during overload, p95"), quantile(&pressed.queries, 0.95))
-            .at_most(QUERY_AT_MOST);
+            .milliseconds(&of("latency of a small query during overload, p95"), quantile(&result.queries, 0.95))
+            .at_most(QUERY_MILLIS_MAX);
         let before = quantile(&quiet, 0.5);
         report
             .milliseconds(&of("median query latency 1 s after overload, compared with before"), quantile(&after, 0.5))
@@ -93,17 +93,17 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
 
 /// The results of the senders and the query client in one run.
 #[derive(Default)]
-struct Pressed {
+struct OverloadResult {
     stored: u64,
     /// Sorted latencies of the rejected requests.
     refused: Vec<Duration>,
     /// Number of rejections without a `Retry-After` header.
-    curt: u64,
+    without_retry_after: u64,
     /// Sorted query latencies.
     queries: Vec<Duration>,
 }
 
-impl Pressed {
+impl OverloadResult {
     fn rate(&self, length: Duration) -> f64 {
         self.stored as f64 / length.as_secs_f64()
     }
@@ -113,7 +113,7 @@ impl Pressed {
             204 => self.stored += 1,
             429 | 503 => {
                 self.refused.push(reply.took);
-                self.curt += u64::from(!reply.retry_after);
+                self.without_retry_after += u64::from(!reply.retry_after);
             }
             status => anyhow::bail!("a push failed with status {status}"),
         }
@@ -122,31 +122,31 @@ impl Pressed {
 }
 
 /// Sends from `connections` connections for `length`, while one client runs queries.
-async fn press(to: SocketAddr, connections: usize, records: usize, length: Duration) -> Result<Pressed> {
+async fn run_overload(to: SocketAddr, connections: usize, records: usize, length: Duration) -> Result<OverloadResult> {
     let began = Instant::now();
-    let mut senders: JoinSet<Result<Pressed>> = JoinSet::new();
+    let mut senders: JoinSet<Result<OverloadResult>> = JoinSet::new();
     for sender in 0..connections {
         senders.spawn(async move {
-            let (mut pressed, mut number) = (Pressed::default(), 0);
-            let mut wire = Wire::connect(to).await.context("connecting")?;
+            let (mut result, mut number) = (OverloadResult::default(), 0);
+            let mut wire = RawHttpClient::connect(to).await.context("connecting")?;
             while began.elapsed() < length {
                 number += 1;
-                pressed.count(wire.push(&body(sender, number, records)).await.context("sending a push")?)?;
+                result.count(wire.push(&body(sender, number, records)).await.context("sending a push")?)?;
             }
-            Ok(pressed)
+            Ok(result)
         });
     }
     // Give the query client its own thread, like a user on another host, so that it does not queue behind thousands of senders.
-    let person = tokio::task::spawn_blocking(move || {
+    let query_client = tokio::task::spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(ask_until(to, began + length))
+        runtime.block_on(query_until(to, began + length))
     });
-    let mut all = Pressed { queries: person.await.context("query client failed")??, ..Pressed::default() };
+    let mut all = OverloadResult { queries: query_client.await.context("query client failed")??, ..OverloadResult::default() };
     while let Some(sender) = senders.join_next().await {
-        let pressed = sender.context("sender task failed")??;
-        all.stored += pressed.stored;
-        all.curt += pressed.curt;
-        all.refused.extend(pressed.refused);
+        let result = sender.context("sender task failed")??;
+        all.stored += result.stored;
+        all.without_retry_after += result.without_retry_after;
+        all.refused.extend(result.refused);
     }
     all.refused.sort_unstable();
     all.queries.sort_unstable();
@@ -154,20 +154,20 @@ async fn press(to: SocketAddr, connections: usize, records: usize, length: Durat
 }
 
 /// Runs the cheap query repeatedly until `end` and returns the latencies.
-async fn ask_until(to: SocketAddr, end: Instant) -> Result<Vec<Duration>> {
-    let (mut person, mut took) = (Wire::connect(to).await?, Vec::new());
+async fn query_until(to: SocketAddr, end: Instant) -> Result<Vec<Duration>> {
+    let (mut query_client, mut took) = (RawHttpClient::connect(to).await?, Vec::new());
     while Instant::now() < end {
-        let reply = person.get(QUERY).await?;
+        let reply = query_client.get(QUERY).await?;
         ensure!(reply.status == 200, "a query failed with status {}", reply.status);
         took.push(reply.took);
-        sleep(QUERY_EVERY).await;
+        sleep(QUERY_INTERVAL).await;
     }
     Ok(took)
 }
 
 /// Runs the cheap query `times` times in sequence and returns the sorted latencies.
-async fn asked(of: SocketAddr, times: usize) -> Result<Vec<Duration>> {
-    let (mut wire, mut took) = (Wire::connect(of).await?, Vec::with_capacity(times));
+async fn query_latencies(of: SocketAddr, times: usize) -> Result<Vec<Duration>> {
+    let (mut wire, mut took) = (RawHttpClient::connect(of).await?, Vec::with_capacity(times));
     for _ in 0..times {
         took.push(wire.get(QUERY).await?.took);
     }

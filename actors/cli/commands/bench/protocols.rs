@@ -7,25 +7,25 @@ use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use millpond::config::ListenerProtocol;
-use millpond_actors::testbed::dialect::{Dialect, Sample};
-use millpond_actors::testbed::local::{LocalCluster, Plan};
-use millpond_actors::testbed::ports::Ports;
+use millpond_actors::testbed::encoders::{WireProtocol, SampleRecord};
+use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec};
+use millpond_actors::testbed::ports::IngestAddresses;
 use millpond_api::replicas::ReplicaStatus;
 use millpond_client::http::Client;
 use millpond_client::input::Line;
 
 use super::super::now;
-use super::super::whole::get;
+use super::super::replication_status::get;
 use super::ingest::{Args, PUSH_BYTES, bar};
-use super::rest::{Held, quiet};
-use super::{ATTEMPT, READY_WITHIN, Report, Scratch, lines};
+use super::settle::{NodeDataSize, wait_until_idle};
+use super::{ATTEMPT_TIMEOUT, READY_TIMEOUT, BenchReport, ScratchDir, lines};
 
 /// Target for a protocol's CPU time, as a multiple of Loki's push.
-const COST_AT_MOST: f64 = 1.3;
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const COST_RATIO_MAX: f64 = 1.3;
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Repeats the lines up to `bytes` and groups them into requests. Each record has a timestamp, a service and a text.
-fn requests(lines: &[Line], bytes: u64) -> Vec<Vec<Sample<'_>>> {
+fn requests(lines: &[Line], bytes: u64) -> Vec<Vec<SampleRecord<'_>>> {
     let (mut rows, mut time) = (lines.iter().cycle(), now() / 1_000 * 1_000);
     let request = |_| {
         let (mut samples, mut filled) = (Vec::new(), 0);
@@ -34,7 +34,7 @@ fn requests(lines: &[Line], bytes: u64) -> Vec<Vec<Sample<'_>>> {
         {
             let is_word = |value: &str| !value.contains([' ', '"', '\\']);
             let service = line.labels.iter().find(|(name, value)| name.starts_with("service") && is_word(value));
-            samples.push(Sample {
+            samples.push(SampleRecord {
                 time,
                 service: service.map_or("bench", |(_, value)| value),
                 text: &line.text,
@@ -49,47 +49,47 @@ fn requests(lines: &[Line], bytes: u64) -> Vec<Vec<Sample<'_>>> {
 }
 
 /// Returns the CPU time that all nodes take to ingest and seal the records.
-async fn cost(args: &Args, dialect: Dialect, requests: &[Vec<Sample<'_>>]) -> Result<Duration> {
+async fn cost(args: &Args, dialect: WireProtocol, requests: &[Vec<SampleRecord<'_>>]) -> Result<Duration> {
     let bodies: Vec<Bytes> = requests.iter().map(|samples| dialect.encode(samples)).collect();
-    let (scratch, client) = (Scratch::make(&args.common)?, Client::new(ATTEMPT));
+    let (scratch, client) = (ScratchDir::make(&args.common)?, Client::new(ATTEMPT_TIMEOUT));
     let executable = std::env::current_exe().context("locating the millpond executable")?;
     let mut cluster =
-        LocalCluster::prepare(&Plan { nodes: args.nodes, ..Plan::three(executable, scratch.0.join("cluster")) })?;
-    let ports = Ports::of(&cluster);
+        LocalCluster::prepare(&LocalClusterSpec { nodes: args.nodes, ..LocalClusterSpec::three(executable, scratch.0.join("cluster")) })?;
+    let ports = IngestAddresses::of(&cluster);
     let listeners = ports.listener(ListenerProtocol::Syslog) + &ports.listener(ListenerProtocol::Forward);
     cluster.set_settings(&format!("limits.head_age_max = \"5s\"\n{listeners}"))?;
-    cluster.start_all(&client, READY_WITHIN).await?;
+    cluster.start_all(&client, READY_TIMEOUT).await?;
     let (before, nodes, bar) = (cluster.cpu()?, cluster.nodes.len(), bar(args.bytes));
     let sent = stream::iter(bodies).enumerate().map(|(at, body)| ports.send(&client, dialect, at % nodes + 1, body));
     let () = sent.buffer_unordered(args.writers.max(1)).map_ok(|()| bar.inc(PUSH_BYTES as u64)).try_collect().await?;
     bar.finish_and_clear();
     let (mut ends, began) = (std::collections::BTreeMap::new(), tokio::time::Instant::now());
     for url in cluster.urls() {
-        while Held::by(&client, &url).await?.head_bytes > 0 {
-            ensure!(began.elapsed() < READY_WITHIN, "timed out waiting for {url} to seal its heads");
-            tokio::time::sleep(LOOK_EVERY).await;
+        while NodeDataSize::fetch(&client, &url).await?.head_bytes > 0 {
+            ensure!(began.elapsed() < READY_TIMEOUT, "timed out waiting for {url} to seal its heads");
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let standings: Vec<ReplicaStatus> = get(&client, &format!("{url}/api/v1/replicas")).await?;
+        let reports: Vec<ReplicaStatus> = get(&client, &format!("{url}/api/v1/replicas")).await?;
         ends.extend(
-            standings.iter().map(|standing| (standing.shard, standing.next_offset.0)).filter(|(_, end)| *end > 0),
+            reports.iter().map(|report| (report.shard, report.next_offset.0)).filter(|(_, end)| *end > 0),
         );
     }
     let (stored, sent) = (ends.values().sum::<u64>(), requests.iter().map(Vec::len).sum::<usize>());
     ensure!(stored == sent as u64, "{dialect:?}: only {stored} of {sent} records were stored");
-    ensure!(quiet(&cluster).await?, "timed out waiting for the nodes to become idle");
+    ensure!(wait_until_idle(&cluster).await?, "timed out waiting for the nodes to become idle");
     Ok(cluster.cpu()?.saturating_sub(before))
 }
 
-pub(super) async fn run(args: &Args, chosen: &[Dialect]) -> Result<Report> {
+pub(super) async fn run(args: &Args, chosen: &[WireProtocol]) -> Result<BenchReport> {
     let (lines, what) = lines(&args.common)?;
     let requests = requests(&lines, args.bytes);
     let (records, gb) = (requests.iter().map(Vec::len).sum::<usize>(), (requests.len() * PUSH_BYTES) as f64 / 1e9);
-    let title = format!("Ingest by protocol: {}, {} writers", super::super::counted(args.nodes, "nodes"), args.writers);
+    let title = format!("Ingest by protocol: {}, {} writers", super::super::pluralize(args.nodes, "nodes"), args.writers);
     let mut report =
-        Report::new(title, format!("{what}, repeated to {records} records in {} requests", requests.len()));
-    let chosen = if chosen.is_empty() { &Dialect::all()[1..] } else { chosen };
+        BenchReport::new(title, format!("{what}, repeated to {records} records in {} requests", requests.len()));
+    let chosen = if chosen.is_empty() { &WireProtocol::all()[1..] } else { chosen };
     let mut costs = Vec::new();
-    for dialect in [&[Dialect::Loki], chosen, &[Dialect::Loki]].concat() {
+    for dialect in [&[WireProtocol::Loki], chosen, &[WireProtocol::Loki]].concat() {
         costs.push(cost(args, dialect, &requests).await?.as_secs_f64() / gb);
     }
     let (first, last) = (costs[0], costs[costs.len() - 1]);
@@ -97,7 +97,7 @@ pub(super) async fn run(args: &Args, chosen: &[Dialect]) -> Result<Report> {
     for (dialect, cost) in chosen.iter().zip(&costs[1..]) {
         report
             .figure_over(&format!("ingest CPU time with the {dialect:?} protocol"), *cost, "s/GB", baseline)
-            .at_most(COST_AT_MOST * baseline);
+            .at_most(COST_RATIO_MAX * baseline);
     }
     report.figure("baseline: ingest CPU time with Loki protobuf, before the other protocols", first, "s/GB");
     report.figure("baseline: ingest CPU time with Loki protobuf, after the other protocols", last, "s/GB");

@@ -19,43 +19,43 @@ use serde_json::Value;
 use tokio::time::timeout_at;
 
 use super::super::{now, selector};
-use super::ask::{Asked, MINUTE};
-use super::blocks::{self, Baseline, Packing};
-use super::clients::{Crowd, Request};
-use super::clock::Clock;
-use super::cost::Zstd;
-use super::ingest::{self, Loaded, PUSH_BYTES, Push};
-use super::plain::{Plain, Searched, Searcher};
-use super::questions::{Expected, Question, check, pairs, questions};
-use super::rest::rested;
-use super::set::{self, Row, SPAN, Set};
-use super::{Common, MEMORY_AT_MOST, READY_WITHIN, Report, Scratch, amplification, lines, spellings, start};
+use super::query_runner::{QueryRunner, MINUTE};
+use super::blocks::{self, ZstdSize, CompressedSizes};
+use super::clients::{MixedLoad, CheckedQuery};
+use super::clock::BenchClock;
+use super::cost::ZstdBaseline;
+use super::ingest::{self, LoadResult, PUSH_BYTES, EncodedPush};
+use super::reference::{ReferenceData, SearchTimes, Searcher};
+use super::queries::{ExpectedResult, BenchQuery, check, pairs, bench_queries};
+use super::settle::wait_until_settled;
+use super::data_set::{self, DataSetRow, SPAN, DataSet};
+use super::{CommonBenchArgs, MEMORY_MAX_MB, READY_TIMEOUT, BenchReport, ScratchDir, amplification, lines, json_styles, start};
 
 /// Longer than the node's own query timeout.
-const PATIENCE: Duration = Duration::from_secs(65);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(65);
 /// Number of concurrent pushes.
 const WRITERS: usize = 8;
 const SHARDS: u32 = 16;
 /// Maximum number of input lines to use as templates.
 const TEMPLATES_MAX: usize = 24_000;
 /// The short query range.
-const SHORT: i64 = 15 * MINUTE;
+const SHORT_RANGE: i64 = 15 * MINUTE;
 /// Target latency over the short range, in milliseconds.
-const SHORT_AT_MOST: f64 = 10.0;
+const SHORT_MILLIS_MAX: f64 = 10.0;
 /// Target latency of a full-day search, as a fraction of the baseline search of the raw lines.
-const SEARCH_AT_MOST: f64 = 0.4;
+const SEARCH_RATIO_MAX: f64 = 0.4;
 /// Target cold latency: a multiple of the warm latency, plus milliseconds.
-const COLD_AT_MOST: (f64, f64) = (3.0, 20.0);
+const COLD_LATENCY_MAX: (f64, f64) = (3.0, 20.0);
 /// Target regex scan rate on one core, in uncompressed MB/s.
-const EXPRESSION_AT_LEAST: f64 = 250.0;
+const REGEX_RATE_MIN: f64 = 250.0;
 /// The resolution of CPU time measurements.
-const CPU_LEAST: Duration = Duration::from_millis(10);
+const CPU_RESOLUTION: Duration = Duration::from_millis(10);
 /// Target disk usage of segments and manifests, relative to `zstd -3` of the lines.
-const DISK_AT_MOST: f64 = 0.65;
+const DISK_RATIO_MAX: f64 = 0.65;
 /// Number of pushes to prepare for the concurrent run. They are sent repeatedly.
 const PUSHES_READY: usize = 64;
 /// Number of lines between deadline checks.
-const LOOK_EVERY: u64 = 1 << 14;
+const ROWS_PER_DEADLINE_CHECK: u64 = 1 << 14;
 
 #[derive(ClapArgs, Debug)]
 #[command(
@@ -83,28 +83,28 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
     minutes: u64,
     #[command(flatten)]
-    pub(super) common: Common,
+    pub(super) common: CommonBenchArgs,
 }
 
 /// The data set and its reference files.
-struct Day {
-    set: Set,
-    plain: Plain,
+struct DayOfLogs {
+    set: DataSet,
+    plain: ReferenceData,
     /// The end of the data set: the last whole minute before it was generated, as dashboards would request.
     end: i64,
     searcher: Searcher,
-    searches: Vec<Searched>,
+    searches: Vec<SearchTimes>,
 }
 
-impl Day {
-    fn make(rows: u64, mut input: Vec<Line>, folder: &Path, clock: Clock) -> Result<Self> {
+impl DayOfLogs {
+    fn make(rows: u64, mut input: Vec<Line>, dir: &Path, clock: BenchClock) -> Result<Self> {
         input.truncate(TEMPLATES_MAX);
         let end = now() / MINUTE * MINUTE;
         clock.phase("calibrating the compression ratio of the data set")?;
-        let set = Set::new(&input, usize::try_from(rows)?, end)?;
+        let set = DataSet::new(&input, usize::try_from(rows)?, end)?;
         drop(input);
-        let plain = make_plain(&set, end, folder, clock)?;
-        set::check_ratio(plain.ratio())?;
+        let plain = write_reference(&set, end, dir, clock)?;
+        data_set::check_ratio(plain.ratio())?;
         clock.phase("running the baseline searches")?;
         let searcher = Searcher::find();
         let searches = plain.searches(searcher)?;
@@ -112,42 +112,42 @@ impl Day {
     }
 
     /// Returns every query with the name and length of its range.
-    fn questions(&self) -> impl Iterator<Item = (&'static str, i64, Question)> {
-        let ranges = [("24h", SPAN, &self.plain.day), ("15m", SHORT, &self.plain.short)];
+    fn questions(&self) -> impl Iterator<Item = (&'static str, i64, BenchQuery)> {
+        let ranges = [("24h", SPAN, &self.plain.day), ("15m", SHORT_RANGE, &self.plain.short)];
         ranges.into_iter().flat_map(|(range, span, counted)| {
-            questions(&self.plain, counted, range).into_iter().map(move |question| (range, span, question))
+            bench_queries(&self.plain, counted, range).into_iter().map(move |question| (range, span, question))
         })
     }
 }
 
-pub(super) async fn run(args: &Args) -> Result<Report> {
-    let clock = Clock::new(args.minutes);
+pub(super) async fn run(args: &Args) -> Result<BenchReport> {
+    let clock = BenchClock::new(args.minutes);
     let (input, what) = lines(&args.common)?;
-    let scratch = Scratch::make(&args.common)?;
+    let scratch = ScratchDir::make(&args.common)?;
     let mut packing = None;
     if args.common.input.is_some() {
         clock.phase("compressing the input lines")?;
-        packing = Some(Packing::of(&input)?);
+        packing = Some(CompressedSizes::of(&input)?);
     }
-    let day = Day::make(args.rows, input, &scratch.0, clock)?;
+    let day = DayOfLogs::make(args.rows, input, &scratch.0, clock)?;
     let (bytes, ratio) = (day.plain.bytes, day.plain.ratio());
     let data =
         format!("{} records, {bytes} bytes, derived from {what}; zstd -3 compression ratio {ratio:.2}", args.rows);
-    let mut report = Report::new("Queries: 1 node", data);
+    let mut report = BenchReport::new("Queries: 1 node", data);
 
-    let client = Client::new(PATIENCE);
+    let client = Client::new(QUERY_TIMEOUT);
     let cluster = start(&scratch, 1, SHARDS, &client).await?;
-    let mut bench = Bench { clock, day: &day, client, cluster };
+    let mut bench = QueryBench { clock, day: &day, client, cluster };
     bench.load(&mut report).await?;
-    let warm = bench.ask_warm(&mut report).await?;
+    let warm = bench.measure_warm(&mut report).await?;
     bench.search_without_a_literal(&mut report).await?;
     report.figure("peak memory of the node after the warm queries", peak_mb(&bench.cluster)?, "MB");
     amplification::report(&mut report, &bench.cluster, &bench.client).await?;
-    bench.ask_cold(&mut report, warm).await?;
-    bench.look_into_blocks(&mut report).await?;
+    bench.measure_cold(&mut report, warm).await?;
+    bench.inspect_blocks(&mut report).await?;
     clock.phase("querying JSON formatting variants")?;
-    spellings::measure(&mut report, &bench.cluster, &bench.asked(SPAN), &day.set, day.plain.day.failed_json).await?;
-    bench.ask_beside_pushes(&mut report).await?;
+    json_styles::measure(&mut report, &bench.cluster, &bench.runner(SPAN), &day.set, day.plain.day.failed_json).await?;
+    bench.measure_with_ingest(&mut report).await?;
     drop(bench);
     if let Some(packing) = packing {
         packing.report(&mut report);
@@ -158,50 +158,50 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
 }
 
 /// A node and the data set that it holds.
-struct Bench<'a> {
-    clock: Clock,
-    day: &'a Day,
+struct QueryBench<'a> {
+    clock: BenchClock,
+    day: &'a DayOfLogs,
     client: Client,
     cluster: LocalCluster,
 }
 
-impl Bench<'_> {
-    fn asked(&self, span: i64) -> Asked<'_> {
-        Asked { client: &self.client, node: &self.cluster.nodes[0], end: self.day.end, span }
+impl QueryBench<'_> {
+    fn runner(&self, span: i64) -> QueryRunner<'_> {
+        QueryRunner { client: &self.client, node: &self.cluster.nodes[0], end: self.day.end, span }
     }
 
-    async fn load(&self, report: &mut Report) -> Result<()> {
+    async fn load(&self, report: &mut BenchReport) -> Result<()> {
         let Self { clock, day, client, cluster } = self;
         clock.phase("loading")?;
-        let zstd = Zstd::before(day.set.iter().map(|row| row.text))?;
+        let zstd = ZstdBaseline::before(day.set.iter().map(|row| row.text))?;
         let before = cluster.cpu()?;
         let pushes = pushes(&day.set, day.set.iter());
         let loading = ingest::load(cluster, client, ingest::bar(day.plain.bytes), pushes, WRITERS);
         let loaded = timeout_at(clock.until, loading).await.context("loading timed out")??;
         clock.phase("waiting for the node to seal its heads and become idle")?;
-        let rested = rested(cluster, client).await?;
+        let rested = wait_until_settled(cluster, client).await?;
         report_load(report, &loaded, cluster.cpu()?.saturating_sub(before), rested, zstd)?;
-        let merging = amplification::merge_seconds(cluster, client).await?;
+        let merging = amplification::compaction_seconds(cluster, client).await?;
         report.figure("compaction CPU time, upper bound", merging / (loaded.line_bytes as f64 / 1e9), "s/GB");
-        report.figure("peak memory of the node after ingest", peak_mb(cluster)?, "MB").at_most(MEMORY_AT_MOST);
-        report_storage(report, &self.asked(SPAN), &day.plain).await
+        report.figure("peak memory of the node after ingest", peak_mb(cluster)?, "MB").at_most(MEMORY_MAX_MB);
+        report_storage(report, &self.runner(SPAN), &day.plain).await
     }
 
     /// Returns the median latency of each query, or `None` for a wrong result.
-    async fn ask_warm(&self, report: &mut Report) -> Result<Vec<Option<Duration>>> {
+    async fn measure_warm(&self, report: &mut BenchReport) -> Result<Vec<Option<Duration>>> {
         let mut warm = Vec::new();
         for (range, span, question) in self.day.questions() {
             self.clock.phase(&format!("{}, {range}", question.name))?;
-            warm.push(ask_warm(report, &self.asked(span), &question, range, &self.day.searches).await);
+            warm.push(measure_warm(report, &self.runner(span), &question, range, &self.day.searches).await);
         }
         Ok(warm)
     }
 
     /// Runs a regex without letter literals, which has to scan every line of the day.
-    async fn search_without_a_literal(&self, report: &mut Report) -> Result<()> {
+    async fn search_without_a_literal(&self, report: &mut BenchReport) -> Result<()> {
         let question = pairs(&self.day.plain.day);
         self.clock.phase(question.name)?;
-        let (median, cpu) = match self.asked(SPAN).median(&question).await {
+        let (median, cpu) = match self.runner(SPAN).median(&question).await {
             Ok(both) => both,
             Err(error) => {
                 report.wrong(format!("{}: {}: {error:#}", question.name, question.query));
@@ -211,47 +211,47 @@ impl Bench<'_> {
         let name = format!("latency of the `{}` query over 24h, warm", question.name);
         let search = self.day.searches.iter().find(|search| search.name == question.name);
         report.milliseconds(&name, median).over(search.map_or(0.0, |search| search.raw.as_secs_f64() * 1e3));
-        let rate = self.day.plain.bytes as f64 / 1e6 / cpu.max(CPU_LEAST).as_secs_f64();
+        let rate = self.day.plain.bytes as f64 / 1e6 / cpu.max(CPU_RESOLUTION).as_secs_f64();
         report
             .figure(&format!("scan throughput of the `{}` query per core", question.name), rate, "MB/s uncompressed")
-            .at_least(EXPRESSION_AT_LEAST);
+            .at_least(REGEX_RATE_MIN);
         Ok(())
     }
 
-    async fn ask_cold(&mut self, report: &mut Report, warm: Vec<Option<Duration>>) -> Result<()> {
+    async fn measure_cold(&mut self, report: &mut BenchReport, warm: Vec<Option<Duration>>) -> Result<()> {
         let of_day = self.day.questions().zip(warm).filter(|((_, span, _), _)| *span == SPAN);
         for ((_, span, question), warm) in of_day {
             self.clock.phase(&format!("{}, cold", question.name))?;
             restart_cold(&mut self.cluster, &self.client).await?;
-            ask_cold(report, &self.asked(span), &question, warm).await;
+            measure_cold(report, &self.runner(span), &question, warm).await;
         }
         Ok(())
     }
 
     /// Inspects the node's blocks. Stops the node meanwhile, because a running node owns its data directory.
-    async fn look_into_blocks(&mut self, report: &mut Report) -> Result<()> {
+    async fn inspect_blocks(&mut self, report: &mut BenchReport) -> Result<()> {
         self.clock.phase("inspecting the blocks")?;
-        let Plain { zstd_bytes, .. } = self.day.plain;
+        let ReferenceData { zstd_bytes, .. } = self.day.plain;
         let node = &mut self.cluster.nodes[0];
-        node.terminate(READY_WITHIN).await?;
-        let lines = Baseline { rows: self.day.set.rows() as u64, zstd_bytes };
+        node.terminate(READY_TIMEOUT).await?;
+        let lines = ZstdSize { rows: self.day.set.rows() as u64, zstd_bytes };
         if let Err(error) = blocks::report(report, &node.data, SHARDS, lines, self.clock) {
             report.wrong(format!("inspecting the node's blocks: {error:#}"));
         }
         node.start()?;
-        Ok(wait_ready(node, &self.client, READY_WITHIN).await?)
+        Ok(wait_ready(node, &self.client, READY_TIMEOUT).await?)
     }
 
-    async fn ask_beside_pushes(&self, report: &mut Report) -> Result<()> {
-        let request = |(range, span, question): (&str, i64, Question)| Request {
+    async fn measure_with_ingest(&self, report: &mut BenchReport) -> Result<()> {
+        let request = |(range, span, question): (&str, i64, BenchQuery)| CheckedQuery {
             name: format!("{}, {range}", question.name),
-            url: self.asked(span).url(&question),
+            url: self.runner(span).url(&question),
             expected: question.expected,
         };
         // Push the same lines again, with timestamps after the queried range.
         let (set, from) = (&self.day.set, now());
-        let rows = (from..).zip(set.iter()).map(|(timestamp, row)| Row { timestamp, ..row });
-        let crowd = Crowd {
+        let rows = (from..).zip(set.iter()).map(|(timestamp, row)| DataSetRow { timestamp, ..row });
+        let crowd = MixedLoad {
             client: &self.client,
             cluster: &self.cluster,
             requests: self.day.questions().map(request).collect(),
@@ -270,40 +270,40 @@ fn peak_mb(cluster: &LocalCluster) -> Result<f64> {
 }
 
 /// Writes the reference files and computes the reference counts.
-fn make_plain(set: &Set, end: i64, folder: &Path, clock: Clock) -> Result<Plain> {
+fn write_reference(set: &DataSet, end: i64, dir: &Path, clock: BenchClock) -> Result<ReferenceData> {
     clock.phase("writing the lines")?;
     let bar = ProgressBar::new(set.rows() as u64);
     bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} {per_sec}").expect("a valid template"));
     let tick = || {
         bar.inc(1);
-        if bar.position().is_multiple_of(LOOK_EVERY) { clock.check() } else { Ok(()) }
+        if bar.position().is_multiple_of(ROWS_PER_DEADLINE_CHECK) { clock.check() } else { Ok(()) }
     };
-    let mut plain = Plain::write(set, end - SHORT, folder, tick)?;
+    let mut plain = ReferenceData::write(set, end - SHORT_RANGE, dir, tick)?;
     bar.finish_and_clear();
     clock.phase("computing the reference counts")?;
     plain.count_lines()?;
     Ok(plain)
 }
 
-fn report_load(report: &mut Report, loaded: &Loaded, cpu: Duration, rested: bool, zstd: Zstd) -> Result<()> {
+fn report_load(report: &mut BenchReport, loaded: &LoadResult, cpu: Duration, rested: bool, zstd: ZstdBaseline) -> Result<()> {
     let (gb, took) = (loaded.line_bytes as f64 / 1e9, loaded.took.as_secs_f64());
     report.figure("ingest throughput", gb * 1e3 / took, "MB/s uncompressed");
     let cost = cpu.as_secs_f64() / gb;
     report.figure("ingest CPU time, including sealing and compaction", cost, "s/GB");
     report.figure("node was idle before the queries (1 = yes, 0 = no)", f64::from(u8::from(rested)), "");
-    zstd.judge(report, 1, cost)
+    zstd.report(report, 1, cost)
 }
 
 /// Reports the disk usage of the sealed records, relative to `zstd -3` of the same share of the lines.
-async fn report_storage(report: &mut Report, asked: &Asked<'_>, plain: &Plain) -> Result<()> {
-    let all = Question {
+async fn report_storage(report: &mut BenchReport, runner: &QueryRunner<'_>, plain: &ReferenceData) -> Result<()> {
+    let all = BenchQuery {
         name: "all",
         query: r#"sum(count_over_time({service=~".+"}[24h]))"#.to_owned(),
         instant: true,
-        expected: Expected::Sum(plain.day.by_service.values().sum()),
+        expected: ExpectedResult::Sum(plain.day.by_service.values().sum()),
         at_most: None,
     };
-    let answer: Value = serde_json::from_slice(&asked.get(&asked.url(&all)).await?)?;
+    let answer: Value = serde_json::from_slice(&runner.get(&runner.url(&all)).await?)?;
     check(&all.expected, &answer).context("counting all records")?;
     let count =
         |path| answer.pointer(path).and_then(Value::as_f64).with_context(|| format!("the response has no {path}"));
@@ -316,19 +316,19 @@ async fn report_storage(report: &mut Report, asked: &Asked<'_>, plain: &Plain) -
         return Ok(());
     }
     let mut kinds = BTreeMap::new();
-    allocated(&asked.node.data.join("shards"), &mut kinds);
+    allocated(&runner.node.data.join("shards"), &mut kinds);
     for (kind, bytes) in &kinds {
         report.figure(&format!("disk usage of `{kind}` files"), *bytes as f64 / 1e6, "MB");
     }
     let (all, zstd) = (kinds.values().sum::<u64>() as f64 / 1e6, plain.zstd_bytes as f64 * sealed / 1e6);
-    report.figure_over("disk usage of segments and manifests", all, "MB", zstd).at_most(DISK_AT_MOST * zstd);
+    report.figure_over("disk usage of segments and manifests", all, "MB", zstd).at_most(DISK_RATIO_MAX * zstd);
     report.figure("baseline: size of the sealed share of the lines after zstd -3", zstd, "MB");
     Ok(())
 }
 
 /// Sums the allocated bytes under a directory by file extension. Ignores missing files.
-fn allocated(folder: &Path, kinds: &mut BTreeMap<String, u64>) {
-    for path in fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()) {
+fn allocated(dir: &Path, kinds: &mut BTreeMap<String, u64>) {
+    for path in fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()) {
         if path.is_dir() {
             allocated(&path, kinds);
         } else if let Ok(metadata) = fs::metadata(&path) {
@@ -339,28 +339,28 @@ fn allocated(folder: &Path, kinds: &mut BTreeMap<String, u64>) {
 }
 
 /// Returns a query's median latency if its result is correct. If it misses its target, adds an explain summary to the report.
-async fn ask_warm(
-    report: &mut Report,
-    asked: &Asked<'_>,
-    question: &Question,
+async fn measure_warm(
+    report: &mut BenchReport,
+    runner: &QueryRunner<'_>,
+    question: &BenchQuery,
     range: &str,
-    searches: &[Searched],
+    searches: &[SearchTimes],
 ) -> Option<Duration> {
     let name = format!("latency of the `{}` query over {range}, warm", question.name);
-    let (median, cpu) = match asked.median(question).await {
+    let (median, cpu) = match runner.median(question).await {
         Ok(both) => both,
         Err(error) => {
             report.wrong(format!("{name}: {}: {error:#}", question.query));
             return None;
         }
     };
-    let is_day = asked.span == SPAN;
+    let is_day = runner.span == SPAN;
     let search = searches.iter().find(|search| is_day && search.name == question.name);
     let plain = search.map_or(0.0, |search| search.raw.as_secs_f64() * 1e3);
-    let most = if is_day { question.at_most.unwrap_or(SEARCH_AT_MOST * plain) } else { SHORT_AT_MOST };
+    let most = if is_day { question.at_most.unwrap_or(SEARCH_RATIO_MAX * plain) } else { SHORT_MILLIS_MAX };
     let figure = report.milliseconds(&name, median).at_most(most).over(plain);
     if figure.misses() {
-        match asked.explained(question).await {
+        match runner.explained(question).await {
             Ok(explained) => {
                 let cpu = cpu.as_secs_f64() * 1e3;
                 report.note(format!(
@@ -374,33 +374,33 @@ async fn ask_warm(
     Some(median)
 }
 
-async fn ask_cold(report: &mut Report, asked: &Asked<'_>, question: &Question, warm: Option<Duration>) {
+async fn measure_cold(report: &mut BenchReport, runner: &QueryRunner<'_>, question: &BenchQuery, warm: Option<Duration>) {
     let name = format!("latency of the `{}` query over 24h, cold", question.name);
-    match asked.once(question).await {
+    match runner.once(question).await {
         Ok(took) => {
             let figure = report.milliseconds(&name, took);
             if let Some(warm) = warm {
-                figure.at_most(COLD_AT_MOST.0 * warm.as_secs_f64() * 1e3 + COLD_AT_MOST.1);
+                figure.at_most(COLD_LATENCY_MAX.0 * warm.as_secs_f64() * 1e3 + COLD_LATENCY_MAX.1);
             }
         }
         Err(error) => report.wrong(format!("{name}: {}: {error:#}", question.query)),
     }
 }
 
-fn report_searches(report: &mut Report, day: &Day) {
-    let Day { plain, searcher, searches, .. } = day;
+fn report_searches(report: &mut BenchReport, day: &DayOfLogs) {
+    let DayOfLogs { plain, searcher, searches, .. } = day;
     let (raw, packed) = searcher.names();
-    for Searched { name, raw: took, .. } in searches {
+    for SearchTimes { name, raw: took, .. } in searches {
         report.milliseconds(&format!("baseline: `{name}` search with {raw}"), *took);
     }
-    for Searched { name, unpacked: took, .. } in searches {
+    for SearchTimes { name, decompressed: took, .. } in searches {
         report.milliseconds(&format!("baseline: `{name}` search with {packed}"), *took);
     }
     report.figure("baseline: size of all lines after zstd -3", plain.zstd_bytes as f64 / 1e6, "MB");
 }
 
 /// Encodes rows as pushes of about 1 MiB of lines.
-fn pushes(set: &Set, rows: impl Iterator<Item = Row>) -> impl Iterator<Item = Push> {
+fn pushes(set: &DataSet, rows: impl Iterator<Item = DataSetRow>) -> impl Iterator<Item = EncodedPush> {
     let mut rows = rows.peekable();
     std::iter::from_fn(move || {
         rows.peek()?;
@@ -416,25 +416,25 @@ fn pushes(set: &Set, rows: impl Iterator<Item = Row>) -> impl Iterator<Item = Pu
             stream.push(row.timestamp, &row.text, metadata);
             line_bytes += row.text.len();
         }
-        Some(Push { body: http::encode(streams.values()), line_bytes })
+        Some(EncodedPush { body: http::encode(streams.values()), line_bytes })
     })
 }
 
 /// Restarts the node and evicts its data from the page cache.
 async fn restart_cold(cluster: &mut LocalCluster, client: &Client) -> Result<()> {
     let node = &mut cluster.nodes[0];
-    node.terminate(READY_WITHIN).await?;
+    node.terminate(READY_TIMEOUT).await?;
     node.start()?;
-    wait_ready(node, client, READY_WITHIN).await?;
+    wait_ready(node, client, READY_TIMEOUT).await?;
     // Evict after the start, because starting reads files back into the cache.
-    forget(&node.data)
+    evict_from_page_cache(&node.data)
 }
 
-fn forget(folder: &Path) -> Result<()> {
-    for entry in folder.read_dir()? {
+fn evict_from_page_cache(dir: &Path) -> Result<()> {
+    for entry in dir.read_dir()? {
         let path = entry?.path();
         if path.is_dir() {
-            forget(&path)?;
+            evict_from_page_cache(&path)?;
         } else {
             let file = File::open(&path)?;
             file.sync_all()?;
@@ -450,14 +450,14 @@ mod tests {
 
     #[test]
     fn allocated_bytes_are_grouped_by_file_extension() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir(folder.path().join("3")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("3")).unwrap();
         for (name, bytes) in [("3/1-2.blocks", 5_000), ("3/3-4.blocks", 1), ("3/snapshot-9.redb", 4_097)] {
-            fs::write(folder.path().join(name), vec![7; bytes]).unwrap();
+            fs::write(dir.path().join(name), vec![7; bytes]).unwrap();
         }
         let mut kinds = BTreeMap::new();
-        allocated(folder.path(), &mut kinds);
-        allocated(&folder.path().join("nowhere"), &mut kinds);
+        allocated(dir.path(), &mut kinds);
+        allocated(&dir.path().join("nowhere"), &mut kinds);
         assert_eq!(kinds.keys().collect::<Vec<_>>(), ["blocks", "redb"]);
         assert!(kinds["blocks"] >= 5_001 && kinds["redb"] >= 4_097);
     }

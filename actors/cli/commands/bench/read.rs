@@ -7,17 +7,17 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use bytes::Bytes;
 use clap::Args as ClapArgs;
-use millpond_client::input::{self, Generator, Line, PIECE_BYTES};
+use millpond_client::input::{self, LineGenerator, Line, READ_BUFFER_BYTES};
 use serde_json::json;
 
-use super::report::Figure;
-use super::{GENERATED_LINES, Report};
+use super::report::Measurement;
+use super::{GENERATED_LINES, BenchReport};
 use crate::commands::now;
 
 /// Number of passes over the same bytes. The fastest counts.
 const PASSES: usize = 5;
 /// Target parse rate for text on one core, in MB/s.
-const TEXT_AT_LEAST: f64 = 200.0;
+const TEXT_RATE_MIN: f64 = 200.0;
 const TIME: &str = "2026-12-21T20:00:00.123456Z";
 
 #[derive(ClapArgs, Debug)]
@@ -30,28 +30,28 @@ pub(super) struct Args {
     input: Option<PathBuf>,
 }
 
-pub(super) fn run(args: &Args) -> Result<Report> {
+pub(super) fn run(args: &Args) -> Result<BenchReport> {
     if let Some(path) = &args.input {
         let mut from = input::open(path)?;
         let mut whole = Vec::new();
         from.read_to_end(&mut whole)?;
-        let mut report = Report::new("File parsing: 1 core", path.display().to_string());
+        let mut report = BenchReport::new("File parsing: 1 core", path.display().to_string());
         measure(&mut report, "the input file", &whole.into());
         return Ok(report);
     }
-    let lines = Generator::new(1).lines(GENERATED_LINES);
-    let mut report = Report::new("File parsing: 1 core", format!("{GENERATED_LINES} generated lines, seed 1"));
+    let lines = LineGenerator::new(1).lines(GENERATED_LINES);
+    let mut report = BenchReport::new("File parsing: 1 core", format!("{GENERATED_LINES} generated lines, seed 1"));
     let text: String = lines.iter().map(|line| format!("{TIME} {}\n", line.text)).collect();
     let object =
         |line: &Line| json!({ "time": TIME, "level": "info", "msg": line.text, "thread": 7 }).to_string() + "\n";
     let objects: String = lines.iter().map(object).collect();
-    measure(&mut report, "plain text", &text.into()).at_least(TEXT_AT_LEAST);
+    measure(&mut report, "plain text", &text.into()).at_least(TEXT_RATE_MIN);
     measure(&mut report, "JSON lines", &objects.into());
     Ok(report)
 }
 
 /// Reports the parse rate, relative to only finding the newlines.
-fn measure<'r>(report: &'r mut Report, name: &str, bytes: &Bytes) -> &'r mut Figure {
+fn measure<'r>(report: &'r mut BenchReport, name: &str, bytes: &Bytes) -> &'r mut Measurement {
     let rate = |took: Duration| bytes.len() as f64 / 1e6 / took.as_secs_f64();
     let baseline = rate(quickest(|| memchr::memchr_iter(b'\n', bytes).count()));
     let read = rate(quickest(|| records(bytes)));
@@ -71,8 +71,8 @@ fn quickest(work: impl Fn() -> usize) -> Duration {
 fn records(bytes: &Bytes) -> usize {
     let mut reader = input::default_reader(now());
     let mut count = 0;
-    for at in (0..bytes.len()).step_by(PIECE_BYTES) {
-        reader.feed(bytes.slice(at..bytes.len().min(at + PIECE_BYTES)));
+    for at in (0..bytes.len()).step_by(READ_BUFFER_BYTES) {
+        reader.feed(bytes.slice(at..bytes.len().min(at + READ_BUFFER_BYTES)));
         count += std::iter::from_fn(|| reader.next_entry()).map(black_box).count();
     }
     reader.end();

@@ -15,23 +15,23 @@ use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::{Instant, sleep};
 
 use super::super::bytes_argument;
-use super::super::traffic::Pressure;
-use super::super::whole::{Restored, restored};
-use super::filled::{Filled, PATIENCE, Wanted};
-use super::{Common, Report, quantile};
+use super::super::traffic::LoadProfile;
+use super::super::replication_status::{ReplicationRecovery, wait_until_replicated};
+use super::filled::{FilledCluster, RETRY_TIMEOUT, FillSpec};
+use super::{CommonBenchArgs, BenchReport, quantile};
 
 /// The node to kill.
 const LOST: u64 = 4;
 /// The minimum time that a node can be down before its replicas are rebuilt elsewhere.
 const GRACE: Duration = Duration::from_secs(2);
 /// Timeout for full replication to be restored.
-const WHOLE_WITHIN: Duration = Duration::from_secs(900);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(900);
 /// Buffer size of the baseline copy.
 const PIECE_BYTES: usize = 1 << 20;
 /// Uncompressed bytes per request of the foreground load.
 const REQUEST_BYTES: usize = 16 << 10;
 /// Duration of the unmeasured warm-up load.
-const WARM: Duration = Duration::from_secs(3);
+const WARM_UP: Duration = Duration::from_secs(3);
 
 #[derive(ClapArgs, Debug)]
 pub(super) struct Args {
@@ -48,25 +48,25 @@ pub(super) struct Args {
     #[arg(long)]
     no_load: bool,
     #[command(flatten)]
-    pub(super) common: Common,
+    pub(super) common: CommonBenchArgs,
 }
 
 /// The timing of a node loss and its recovery.
-struct Loss {
+struct NodeLoss {
     killed: Instant,
-    restored: Restored,
+    restored: ReplicationRecovery,
 }
 
-impl Loss {
+impl NodeLoss {
     fn copying(&self) -> Range<Instant> {
         self.restored.began..self.restored.ended
     }
 }
 
-pub(super) async fn run(args: &Args) -> Result<Report> {
+pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     let mut filled = fill(args).await?;
-    let mut report = Report::new("Re-replication after losing a node: 4 nodes, 16 shards", filled.data());
-    let baseline = copy_plainly(&filled.files, &filled.scratch.0.join("plain"))?;
+    let mut report = BenchReport::new("Re-replication after losing a node: 4 nodes, 16 shards", filled.data());
+    let baseline = baseline_copy(&filled.files, &filled.scratch.0.join("plain"))?;
     let loss = lose(&mut filled).await?;
     let rate = |took: Duration| filled.sealed as f64 / 1e6 / took.as_secs_f64();
     let took = loss.restored.ended - loss.restored.began;
@@ -88,46 +88,46 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     Ok(report)
 }
 
-async fn fill(args: &Args) -> Result<Filled> {
+async fn fill(args: &Args) -> Result<FilledCluster> {
     let cluster_settings = format!("rehome_after = \"{}s\"\n", GRACE.as_secs());
     let common = &args.common;
-    let wanted = Wanted { nodes: 4, sealed: args.fill, on: LOST, settings: String::new(), cluster_settings, common };
-    Filled::make(wanted).await
+    let wanted = FillSpec { nodes: 4, sealed: args.fill, on: LOST, settings: String::new(), cluster_settings, common };
+    FilledCluster::make(wanted).await
 }
 
 /// Kills the node and waits until every shard is fully replicated on the others.
-async fn lose(filled: &mut Filled) -> Result<Loss> {
+async fn lose(filled: &mut FilledCluster) -> Result<NodeLoss> {
     filled.cluster.node(LOST).kill()?;
     let killed = Instant::now();
     let living = filled.cluster.nodes.iter().filter(|node| node.is_running());
     let urls: Vec<String> = living.map(|node| node.url.clone()).collect();
     let bar = ProgressBar::new_spinner();
     bar.set_style(ProgressStyle::with_template("rehoming {elapsed} {wide_msg}").expect("a valid template"));
-    let restored = restored(&filled.client, &urls, 16, WHOLE_WITHIN, |glance| {
-        bar.set_message(glance.words());
+    let restored = wait_until_replicated(&filled.client, &urls, 16, REPLICATION_TIMEOUT, |snapshot| {
+        bar.set_message(snapshot.summary());
         bar.tick();
         Ok(())
     });
     let restored = restored.await?;
     bar.finish_and_clear();
-    Ok(Loss { killed, restored })
+    Ok(NodeLoss { killed, restored })
 }
 
 /// Repeats the measurement under a steady write load.
-async fn under_load(args: &Args, report: &mut Report) -> Result<()> {
+async fn under_load(args: &Args, report: &mut BenchReport) -> Result<()> {
     let mut filled = fill(args).await?;
-    let pressure = Pressure {
+    let pressure = LoadProfile {
         writers_per_shard: 1,
         request_bytes: REQUEST_BYTES,
-        patience: PATIENCE,
+        retry_timeout: RETRY_TIMEOUT,
         bytes_per_second: Some(args.load),
     };
     let traffic = filled.traffic.clone();
     let writers = traffic.start(pressure);
-    sleep(WARM).await;
+    sleep(WARM_UP).await;
     let from = Instant::now();
     sleep(Duration::from_secs(args.seconds)).await;
-    let calm = from..Instant::now();
+    let baseline_span = from..Instant::now();
     let loss = lose(&mut filled).await?;
     traffic.finish(writers).await?;
     let took = loss.restored.ended - loss.restored.began;
@@ -135,7 +135,7 @@ async fn under_load(args: &Args, report: &mut Report) -> Result<()> {
     report.figure(&format!("re-replication time with {load} MB/s of writes"), took.as_secs_f64(), "s");
     let copied = filled.sealed as f64 / 1e6 / took.as_secs_f64();
     report.figure(&format!("re-replication throughput with {load} MB/s of writes"), copied, "MB/s");
-    let (before, during) = (traffic.latencies(&calm), traffic.latencies(&loss.copying()));
+    let (before, during) = (traffic.latencies(&baseline_span), traffic.latencies(&loss.copying()));
     let baseline = quantile(&before, 0.99).as_secs_f64() * 1e3;
     report.figure_over(
         "write latency during re-replication, p99",
@@ -152,18 +152,18 @@ async fn under_load(args: &Args, report: &mut Report) -> Result<()> {
 }
 
 /// Returns the time to send the files over one loopback connection, write them and sync them. Removes the copies afterwards.
-fn copy_plainly(files: &[PathBuf], into: &Path) -> Result<Duration> {
+fn baseline_copy(files: &[PathBuf], into: &Path) -> Result<Duration> {
     std::fs::create_dir_all(into)?;
     let listener = TcpListener::bind(("127.0.0.1", 0)).context("listening for the baseline copy")?;
     let address = listener.local_addr()?;
-    let folder = into.to_owned();
+    let dir = into.to_owned();
     let began = Instant::now();
-    let receiver = thread::spawn(move || receive(&listener, &folder));
+    let receiver = thread::spawn(move || receive(&listener, &dir));
     let mut stream = TcpStream::connect(address).context("connecting for the baseline copy")?;
     for file in files {
         let mut file = File::open(file).with_context(|| format!("opening {}", file.display()))?;
         stream.write_all(&file.metadata()?.len().to_le_bytes())?;
-        pass(&mut file, &mut stream, u64::MAX)?;
+        copy_up_to(&mut file, &mut stream, u64::MAX)?;
     }
     drop(stream);
     receiver.join().map_err(|_| anyhow!("the receiver of the baseline copy panicked"))?.context("receiving")?;
@@ -177,19 +177,19 @@ fn receive(listener: &TcpListener, into: &Path) -> io::Result<()> {
     let (mut files, mut length) = (Vec::new(), [0; 8]);
     while stream.read_exact(&mut length).is_ok() {
         let mut file = File::create(into.join(files.len().to_string()))?;
-        pass(&mut stream, &mut file, u64::from_le_bytes(length))?;
+        copy_up_to(&mut stream, &mut file, u64::from_le_bytes(length))?;
         files.push(file);
     }
     files.iter().try_for_each(File::sync_all)
 }
 
 /// Copies up to `bytes` bytes, stopping early at the end of the input.
-fn pass(from: &mut impl io::Read, into: &mut impl io::Write, bytes: u64) -> io::Result<()> {
+fn copy_up_to(from: &mut impl io::Read, into: &mut impl io::Write, bytes: u64) -> io::Result<()> {
     let mut piece = vec![0; PIECE_BYTES];
     let mut left = bytes;
     while left > 0 {
-        let room = piece.len().min(usize::try_from(left).unwrap_or(PIECE_BYTES));
-        let read = from.read(&mut piece[..room])?;
+        let chunk_len = piece.len().min(usize::try_from(left).unwrap_or(PIECE_BYTES));
+        let read = from.read(&mut piece[..chunk_len])?;
         if read == 0 {
             break;
         }
@@ -205,26 +205,26 @@ mod tests {
 
     #[test]
     fn the_baseline_copy_receives_what_was_sent() {
-        let folder = tempfile::tempdir().unwrap();
-        let files: Vec<PathBuf> = (0..3).map(|at| folder.path().join(format!("file-{at}"))).collect();
+        let dir = tempfile::tempdir().unwrap();
+        let files: Vec<PathBuf> = (0..3).map(|at| dir.path().join(format!("file-{at}"))).collect();
         for (at, file) in files.iter().enumerate() {
             std::fs::write(file, vec![7; at * 1_500_000]).unwrap();
         }
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
-        let (address, into) = (listener.local_addr().unwrap(), folder.path().to_owned());
+        let (address, into) = (listener.local_addr().unwrap(), dir.path().to_owned());
         let receiver = thread::spawn(move || receive(&listener, &into).unwrap());
         let mut stream = TcpStream::connect(address).unwrap();
         for file in &files {
             let bytes = std::fs::read(file).unwrap();
             stream.write_all(&(bytes.len() as u64).to_le_bytes()).unwrap();
-            pass(&mut &bytes[..], &mut stream, u64::MAX).unwrap();
+            copy_up_to(&mut &bytes[..], &mut stream, u64::MAX).unwrap();
         }
         drop(stream);
         receiver.join().unwrap();
         for (at, file) in files.iter().enumerate() {
-            assert!(std::fs::read(file).unwrap() == std::fs::read(folder.path().join(at.to_string())).unwrap());
+            assert!(std::fs::read(file).unwrap() == std::fs::read(dir.path().join(at.to_string())).unwrap());
         }
-        assert!(copy_plainly(&files, &folder.path().join("plain")).unwrap() > Duration::ZERO);
-        assert!(!folder.path().join("plain").exists());
+        assert!(baseline_copy(&files, &dir.path().join("plain")).unwrap() > Duration::ZERO);
+        assert!(!dir.path().join("plain").exists());
     }
 }

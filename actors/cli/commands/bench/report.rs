@@ -8,11 +8,11 @@ use serde::Serialize;
 
 /// The results of one benchmark.
 #[derive(Debug, Serialize)]
-pub(super) struct Report {
+pub(super) struct BenchReport {
     bench: String,
     machine: String,
     data: String,
-    figures: Vec<Figure>,
+    figures: Vec<Measurement>,
     /// Remarks printed below the measurements.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     notes: Vec<String>,
@@ -23,7 +23,7 @@ pub(super) struct Report {
 
 /// One measurement.
 #[derive(Debug, Serialize)]
-pub(super) struct Figure {
+pub(super) struct Measurement {
     name: String,
     value: f64,
     unit: String,
@@ -38,7 +38,7 @@ pub(super) struct Figure {
     at_least: Option<f64>,
 }
 
-impl Figure {
+impl Measurement {
     /// Sets the baseline.
     pub(super) fn over(&mut self, baseline: f64) -> &mut Self {
         self.ratio = (baseline > 0.0).then(|| self.value / baseline);
@@ -57,7 +57,7 @@ impl Figure {
         self
     }
 
-    fn is_judged(&self) -> bool {
+    fn has_target(&self) -> bool {
         self.at_most.is_some() || self.at_least.is_some()
     }
 
@@ -67,22 +67,22 @@ impl Figure {
     }
 
     /// Formats the PASS or MISS verdict for each target.
-    fn judgement(&self) -> String {
+    fn verdict(&self) -> String {
         let verdict = if self.misses() { "MISS" } else { "PASS" };
         let bounds = [("most", self.at_most), ("least", self.at_least)].into_iter();
-        let judged = bounds.filter_map(|(word, bound)| Some((word, bound?))).map(|(word, bound)| {
+        let with_target = bounds.filter_map(|(word, bound)| Some((word, bound?))).map(|(word, bound)| {
             let times = if self.misses() { format!(", {:.1} x target", self.value / bound) } else { String::new() };
             format!("   {verdict}: at {word} {bound:.2}{times}")
         });
-        judged.collect()
+        with_target.collect()
     }
 }
 
-impl Report {
+impl BenchReport {
     pub(super) fn new(bench: impl Into<String>, data: impl Into<String>) -> Self {
         Self {
             bench: bench.into(),
-            machine: machine(),
+            machine: host(),
             data: data.into(),
             figures: vec![],
             notes: vec![],
@@ -90,17 +90,17 @@ impl Report {
         }
     }
 
-    pub(super) fn figure(&mut self, name: &str, value: f64, unit: &str) -> &mut Figure {
+    pub(super) fn figure(&mut self, name: &str, value: f64, unit: &str) -> &mut Measurement {
         let (name, unit) = (name.to_owned(), unit.to_owned());
-        self.figures.push(Figure { name, value, unit, ratio: None, at_most: None, at_least: None });
+        self.figures.push(Measurement { name, value, unit, ratio: None, at_most: None, at_least: None });
         self.figures.last_mut().expect("a figure was just pushed")
     }
 
-    pub(super) fn figure_over(&mut self, name: &str, value: f64, unit: &str, baseline: f64) -> &mut Figure {
+    pub(super) fn figure_over(&mut self, name: &str, value: f64, unit: &str, baseline: f64) -> &mut Measurement {
         self.figure(name, value, unit).over(baseline)
     }
 
-    pub(super) fn milliseconds(&mut self, name: &str, value: Duration) -> &mut Figure {
+    pub(super) fn milliseconds(&mut self, name: &str, value: Duration) -> &mut Measurement {
         self.figure(name, value.as_secs_f64() * 1e3, "ms")
     }
 
@@ -114,7 +114,7 @@ impl Report {
     }
 
     /// Returns true if no result was incorrect.
-    pub(super) fn is_right(&self) -> bool {
+    pub(super) fn is_correct(&self) -> bool {
         self.wrong.is_empty()
     }
 
@@ -128,17 +128,17 @@ impl Report {
     }
 
     pub(super) fn text(&self) -> String {
-        let Self { bench, machine, data, figures, notes, wrong } = self;
-        let mut text = format!("bench    {bench}\nmachine  {machine}\ndata     {data}\n\n");
+        let Self { bench, machine: host, data, figures, notes, wrong } = self;
+        let mut text = format!("bench    {bench}\nmachine  {host}\ndata     {data}\n\n");
         let width = figures.iter().map(|figure| figure.name.chars().count()).max().unwrap_or(0);
         for figure in figures {
-            let Figure { name, value, unit, ratio, .. } = figure;
+            let Measurement { name, value, unit, ratio, .. } = figure;
             let ratio = ratio.map_or_else(String::new, |ratio| format!("   {ratio:.2} x baseline"));
-            let _ = writeln!(text, "{name:width$}  {value:>12.2} {unit}{ratio}{}", figure.judgement());
+            let _ = writeln!(text, "{name:width$}  {value:>12.2} {unit}{ratio}{}", figure.verdict());
         }
-        let judged = figures.iter().filter(|figure| figure.is_judged()).count();
-        if judged > 0 {
-            let _ = writeln!(text, "\n{} of {judged} targets met", judged - self.misses());
+        let with_target = figures.iter().filter(|figure| figure.has_target()).count();
+        if with_target > 0 {
+            let _ = writeln!(text, "\n{} of {with_target} targets met", with_target - self.misses());
         }
         for note in notes {
             let _ = writeln!(text, "{note}");
@@ -150,18 +150,18 @@ impl Report {
     }
 }
 
-fn machine() -> String {
+fn host() -> String {
     let field = |file: &str, name: &str| -> Option<String> {
         let text = fs::read_to_string(file).ok()?;
         let line = text.lines().find_map(|line| line.strip_prefix(name))?;
         Some(line.trim_start_matches([' ', '\t', ':']).trim().to_owned())
     };
-    let processor = field("/proc/cpuinfo", "model name").unwrap_or_else(|| std::env::consts::ARCH.to_owned());
+    let cpu = field("/proc/cpuinfo", "model name").unwrap_or_else(|| std::env::consts::ARCH.to_owned());
     let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
     let memory = field("/proc/meminfo", "MemTotal").unwrap_or_default();
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let build = if cfg!(debug_assertions) { ", DEBUG BUILD" } else { "" };
-    format!("{processor}, {cores} cores, {memory}, Linux {}{build}", kernel.trim())
+    format!("{cpu}, {cores} cores, {memory}, Linux {}{build}", kernel.trim())
 }
 
 #[cfg(test)]
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn a_measurement_is_shown_relative_to_its_baseline() {
-        let mut report = Report::new("wal", "nothing");
+        let mut report = BenchReport::new("wal", "nothing");
         report.figure("baseline", 100.0, "MB/s");
         report.figure_over("wal", 95.0, "MB/s", 100.0);
         assert!(report.text().contains("0.95 x baseline"));
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn only_measurements_with_a_target_pass_or_miss() {
-        let mut report = Report::new("query", "nothing");
+        let mut report = BenchReport::new("query", "nothing");
         report.milliseconds("needle", Duration::from_millis(6)).at_most(3.0);
         report.milliseconds("absent", Duration::from_millis(2)).over(4.0).at_most(2.0);
         report.figure("loaded", 9e9, "MB/s");
@@ -189,13 +189,13 @@ mod tests {
         assert!(text.contains("6.00 ms   MISS: at most 3.00, 2.0 x target"), "{text}");
         assert!(text.contains("2.00 ms   0.50 x baseline   PASS: at most 2.00"), "{text}");
         assert!(text.contains("1 of 2 targets met"), "{text}");
-        assert_eq!((report.misses(), report.is_right()), (1, true));
+        assert_eq!((report.misses(), report.is_correct()), (1, true));
         report.figure("decoding", 250.0, "MB/s").at_least(500.0);
         report.figure("searching", 500.0, "MB/s").at_least(500.0);
         let text = report.text();
         assert!(text.contains("250.00 MB/s   MISS: at least 500.00, 0.5 x target"), "{text}");
         assert!(text.contains("2 of 4 targets met"), "{text}");
         report.wrong("needle: 2 records".to_owned());
-        assert!(!report.is_right() && report.text().ends_with("WRONG: needle: 2 records\n"));
+        assert!(!report.is_correct() && report.text().ends_with("WRONG: needle: 2 records\n"));
     }
 }

@@ -14,17 +14,17 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::super::now;
-use super::wire::{Wire, answer_all};
-use super::{ATTEMPT, Common, Report, Scratch, quantile, start_with};
+use super::wire::{RawHttpClient, serve_no_op};
+use super::{ATTEMPT_TIMEOUT, CommonBenchArgs, BenchReport, ScratchDir, quantile, start_with};
 
 /// Target for stored requests per second.
-const RATE_AT_LEAST: f64 = 30_000.0;
+const RATE_MIN: f64 = 30_000.0;
 /// Target CPU time per request, in microseconds.
-const COST_AT_MOST: f64 = 45.0;
+const CPU_MICROS_MAX: f64 = 45.0;
 /// Duration of the baseline run.
 const BASELINE: Duration = Duration::from_secs(5);
 /// Interval between memory samples.
-const LOOK: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of streams that the records are spread over.
 const STREAMS: usize = 64;
 
@@ -43,17 +43,17 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 512)]
     memory: u64,
     #[command(flatten)]
-    pub(super) common: Common,
+    pub(super) common: CommonBenchArgs,
 }
 
-pub(super) async fn run(args: &Args) -> Result<Report> {
+pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     let data = format!(
         "JSON pushes of short lines to {STREAMS} streams, {} per request, for {} s",
         args.records, args.seconds
     );
-    let mut report = Report::new(format!("Small requests: 1 node, {} connections", args.connections), data);
-    let scratch = Scratch::make(&args.common)?;
-    let client = Client::new(ATTEMPT);
+    let mut report = BenchReport::new(format!("Small requests: 1 node, {} connections", args.connections), data);
+    let scratch = ScratchDir::make(&args.common)?;
+    let client = Client::new(ATTEMPT_TIMEOUT);
     let settings = format!("memory_bytes = \"{}MiB\"\n", args.memory);
     let mut cluster = start_with(&scratch, 1, 16, &settings, &client).await?;
     let url = cluster.urls().remove(0);
@@ -63,7 +63,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     let sending = tokio::spawn(send(address, args.connections, args.records, Duration::from_secs(args.seconds)));
     let mut resident = Vec::new();
     while !sending.is_finished() {
-        sleep(LOOK).await;
+        sleep(SAMPLE_INTERVAL).await;
         resident.push(cluster.node(1).resident_bytes()?.0);
     }
     let sent = sending.await.context("sender task failed")??;
@@ -73,18 +73,18 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
 
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let bare = listener.local_addr()?;
-    let answering = tokio::spawn(answer_all(listener));
+    let answering = tokio::spawn(serve_no_op(listener));
     let baseline = send(bare, args.connections, args.records, BASELINE).await?;
     answering.abort();
 
     let rate = report.figure_over("throughput", sent.rate(), "requests/s", baseline.rate());
     if args.records == 1 {
-        rate.at_least(RATE_AT_LEAST);
+        rate.at_least(RATE_MIN);
     }
     report.figure("baseline: throughput of a server that discards requests", baseline.rate(), "requests/s");
     let each = report.figure("CPU time of the node per request", cost.as_secs_f64() * 1e6 / sent.count as f64, "us");
     if args.records == 1 {
-        each.at_most(COST_AT_MOST);
+        each.at_most(CPU_MICROS_MAX);
     }
     report.milliseconds("request latency, p50", quantile(&sent.latencies, 0.5));
     report.milliseconds("request latency, p99", quantile(&sent.latencies, 0.99));
@@ -100,7 +100,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
 }
 
 /// The combined results of all senders.
-pub(super) struct Sent {
+pub(super) struct SenderTotals {
     pub(super) count: u64,
     pub(super) refused: u64,
     pub(super) took: Duration,
@@ -108,7 +108,7 @@ pub(super) struct Sent {
     pub(super) latencies: Vec<Duration>,
 }
 
-impl Sent {
+impl SenderTotals {
     pub(super) fn rate(&self) -> f64 {
         self.count as f64 / self.took.as_secs_f64()
     }
@@ -127,13 +127,13 @@ pub(super) fn body(sender: usize, number: u64, records: usize) -> String {
 }
 
 /// Sends from `connections` connections for `length`, one request at a time on each.
-async fn send(to: SocketAddr, connections: usize, records: usize, length: Duration) -> Result<Sent> {
+async fn send(to: SocketAddr, connections: usize, records: usize, length: Duration) -> Result<SenderTotals> {
     let (began, refused) = (Instant::now(), Arc::new(AtomicU64::new(0)));
     let mut senders: JoinSet<Result<(u64, Vec<Duration>)>> = JoinSet::new();
     for sender in 0..connections {
         let refused = Arc::clone(&refused);
         senders.spawn(async move {
-            let mut wire = Wire::connect(to).await.context("connecting")?;
+            let mut wire = RawHttpClient::connect(to).await.context("connecting")?;
             let (mut count, mut latencies, mut number) = (0, Vec::new(), 0);
             while began.elapsed() < length {
                 number += 1;
@@ -158,5 +158,5 @@ async fn send(to: SocketAddr, connections: usize, records: usize, length: Durati
     }
     ensure!(count > 0, "no request was stored");
     latencies.sort_unstable();
-    Ok(Sent { count, refused: refused.load(Ordering::Relaxed), took: began.elapsed(), latencies })
+    Ok(SenderTotals { count, refused: refused.load(Ordering::Relaxed), took: began.elapsed(), latencies })
 }

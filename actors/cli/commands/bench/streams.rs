@@ -10,34 +10,34 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use clap::Args as ClapArgs;
 use indicatif::{ProgressBar, ProgressStyle};
-use millpond_actors::testbed::local::{LocalCluster, Plan, wait_ready};
+use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec, wait_ready};
 use millpond_client::http::{self, Client, StreamBody};
 use tokio::time::timeout_at;
 
 use super::super::now;
-use super::ask::Asked;
-use super::clock::Clock;
-use super::ingest::{self, PUSH_BYTES, Push};
-use super::questions::{Expected, Question};
-use super::rest::{Held, quiet};
-use super::set::SPAN;
-use super::{Common, MEMORY_AT_MOST, READY_WITHIN, Report, Scratch, quantile};
+use super::query_runner::QueryRunner;
+use super::clock::BenchClock;
+use super::ingest::{self, PUSH_BYTES, EncodedPush};
+use super::queries::{ExpectedResult, BenchQuery};
+use super::settle::{NodeDataSize, wait_until_idle};
+use super::data_set::SPAN;
+use super::{CommonBenchArgs, MEMORY_MAX_MB, READY_TIMEOUT, BenchReport, ScratchDir, quantile};
 
 /// A shard is compacted once it has 125 segments.
 const SHARDS: u32 = 64;
 /// The smallest allowed head limit. Each head is sealed at about a thirtieth of it.
 const SMALL_HEADS: &str = "\n[limits]\nhead_bytes_max = \"1 MiB\"\n";
 /// Longer than the node's own query timeout.
-const PATIENCE: Duration = Duration::from_secs(65);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(65);
 const WRITERS: usize = 8;
 /// Uncompressed bytes per push while filling. Must be below the head limit.
 const FILL_PUSH_BYTES: usize = 128 << 10;
 /// Number of pushes between checks of the segment count.
-const PUSHES_PER_LOOK: usize = 32;
+const PUSHES_PER_POLL: usize = 32;
 /// Number of services that the streams belong to.
 const SERVICES: u64 = 20;
 /// Nanoseconds between two records.
-const APART: u64 = 20_000_000;
+const TIMESTAMP_STEP: u64 = 20_000_000;
 
 #[derive(ClapArgs, Debug)]
 #[command(
@@ -62,11 +62,11 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
     minutes: u64,
     #[command(flatten)]
-    pub(super) common: Common,
+    pub(super) common: CommonBenchArgs,
 }
 
 /// Generates uniquely numbered records, round-robin across streams.
-struct Records {
+struct RecordGenerator {
     streams: u64,
     /// The start of the day that the records belong to.
     start: i64,
@@ -74,9 +74,9 @@ struct Records {
     line_bytes: u64,
 }
 
-impl Records {
+impl RecordGenerator {
     /// Returns a push with the next `bytes` bytes of lines.
-    fn push(&mut self, bytes: usize) -> Push {
+    fn push(&mut self, bytes: usize) -> EncodedPush {
         let (mut streams, mut line_bytes) = (BTreeMap::<u64, StreamBody>::new(), 0);
         while line_bytes < bytes {
             let (at, stream) = (self.sent, self.sent % self.streams);
@@ -87,12 +87,12 @@ impl Records {
             self.sent += 1;
         }
         self.line_bytes += line_bytes as u64;
-        Push { body: http::encode(streams.values()), line_bytes }
+        EncodedPush { body: http::encode(streams.values()), line_bytes }
     }
 
     /// Returns a record's timestamp. It is strictly inside the day, because queries attribute midnight to the previous day.
     fn time(&self, at: u64) -> i64 {
-        self.start + 1 + (at * APART % SPAN.unsigned_abs()).cast_signed()
+        self.start + 1 + (at * TIMESTAMP_STEP % SPAN.unsigned_abs()).cast_signed()
     }
 
     /// Returns the number of records sent to a stream.
@@ -100,18 +100,18 @@ impl Records {
         self.sent / self.streams + u64::from(self.sent % self.streams > stream)
     }
 
-    fn questions(&self) -> Vec<Question> {
+    fn questions(&self) -> Vec<BenchQuery> {
         let (all, stream, number) = (r#"{service=~".+"}"#, self.streams / 2, self.sent / 2);
-        let of = |name, query, instant, expected| Question { name, query, instant, expected, at_most: None };
+        let of = |name, query, instant, expected| BenchQuery { name, query, instant, expected, at_most: None };
         let count = |selector: &str| format!("sum(count_over_time({selector}[24h]))");
         let per_minute = format!("sum by (service)(count_over_time({all}[1m]))");
-        let stream_count = Expected::Sum(self.of_stream(stream));
+        let stream_count = ExpectedResult::Sum(self.of_stream(stream));
         vec![
-            of("count all records", count(all), true, Expected::Sum(self.sent)),
+            of("count all records", count(all), true, ExpectedResult::Sum(self.sent)),
             of("count one stream", count(&labels(stream)), true, stream_count),
-            of("count one service", count(r#"{service="service-3"}"#), true, Expected::Sum(self.of_service(3))),
-            of("count by service and minute", per_minute, false, Expected::Sum(self.sent)),
-            of("find one ID", format!("{all} |= `req-{number:012}`"), false, Expected::Records(1)),
+            of("count one service", count(r#"{service="service-3"}"#), true, ExpectedResult::Sum(self.of_service(3))),
+            of("count by service and minute", per_minute, false, ExpectedResult::Sum(self.sent)),
+            of("find one ID", format!("{all} |= `req-{number:012}`"), false, ExpectedResult::Records(1)),
         ]
     }
 
@@ -125,39 +125,39 @@ fn labels(stream: u64) -> String {
     format!("{{service=\"service-{}\", pod=\"pod-{stream}\"}}", stream % SERVICES)
 }
 
-pub(super) async fn run(args: &Args) -> Result<Report> {
+pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     anyhow::ensure!(args.common.input.is_none(), "this benchmark generates its own lines: omit --input");
-    let clock = Clock::new(args.minutes);
-    let scratch = Scratch::make(&args.common)?;
-    let client = Client::new(PATIENCE);
-    let plan = Plan {
+    let clock = BenchClock::new(args.minutes);
+    let scratch = ScratchDir::make(&args.common)?;
+    let client = Client::new(QUERY_TIMEOUT);
+    let plan = LocalClusterSpec {
         executable: std::env::current_exe().context("locating the millpond executable")?,
-        folder: scratch.0.join("cluster"),
+        dir: scratch.0.join("cluster"),
         nodes: 1,
         shards: SHARDS,
         settings: SMALL_HEADS.to_owned(),
         cluster_settings: String::new(),
         secure: false,
     };
-    let mut cluster = LocalCluster::start(&plan, &client, READY_WITHIN).await?;
+    let mut cluster = LocalCluster::start(&plan, &client, READY_TIMEOUT).await?;
     let end = now() / SPAN * SPAN;
-    let mut records = Records { streams: args.streams, start: end - SPAN, sent: 0, line_bytes: 0 };
+    let mut records = RecordGenerator { streams: args.streams, start: end - SPAN, sent: 0, line_bytes: 0 };
     clock.phase("filling the node")?;
     fill(&mut records, args.segments, &cluster, &client, clock).await?;
-    quiet(&cluster).await?;
+    wait_until_idle(&cluster).await?;
     let filling = cluster.nodes[0].resident_bytes()?.1;
 
     clock.phase("restarting the node with default limits")?;
     cluster.set_settings("")?;
     let node = &mut cluster.nodes[0];
-    node.terminate(READY_WITHIN).await?;
+    node.terminate(READY_TIMEOUT).await?;
     node.start()?;
-    wait_ready(node, &client, READY_WITHIN).await?;
-    quiet(&cluster).await?;
-    let Held { segments, segment_bytes, .. } = Held::by(&client, &cluster.nodes[0].url).await?;
-    let Records { sent, line_bytes, .. } = records;
+    wait_ready(node, &client, READY_TIMEOUT).await?;
+    wait_until_idle(&cluster).await?;
+    let NodeDataSize { segments, segment_bytes, .. } = NodeDataSize::fetch(&client, &cluster.nodes[0].url).await?;
+    let RecordGenerator { sent, line_bytes, .. } = records;
     let data = format!("{sent} records in {} streams, {line_bytes} bytes uncompressed", args.streams);
-    let mut report = Report::new(format!("Many streams: 1 node, {SHARDS} shards"), data);
+    let mut report = BenchReport::new(format!("Many streams: 1 node, {SHARDS} shards"), data);
     report.figure("number of segments at query time", segments as f64, "").at_least(args.segments as f64);
     report.figure("total size of the segments", segment_bytes as f64 / 1e6, "MB");
     report.figure("peak memory of the node during the initial ingest", filling as f64 / 1e6, "MB");
@@ -166,7 +166,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
         cluster.nodes[0].resident_bytes()?.0 as f64 / 1e6,
         "MB",
     );
-    ask(&mut report, &records, &Asked { client: &client, node: &cluster.nodes[0], end, span: SPAN }, clock).await?;
+    measure_queries(&mut report, &records, &QueryRunner { client: &client, node: &cluster.nodes[0], end, span: SPAN }, clock).await?;
     push(&mut report, &mut records, args.bytes, &cluster, &client, clock).await?;
     report
         .figure(
@@ -174,30 +174,30 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
             cluster.nodes[0].resident_bytes()?.1 as f64 / 1e6,
             "MB",
         )
-        .at_most(MEMORY_AT_MOST);
+        .at_most(MEMORY_MAX_MB);
     Ok(report)
 }
 
 /// Writes until every stream has records and the node has `wanted` segments.
-async fn fill(records: &mut Records, wanted: u64, cluster: &LocalCluster, client: &Client, clock: Clock) -> Result<()> {
+async fn fill(records: &mut RecordGenerator, wanted: u64, cluster: &LocalCluster, client: &Client, clock: BenchClock) -> Result<()> {
     let bar = ProgressBar::new(wanted);
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} segments, {elapsed}").expect("a valid template");
     bar.set_style(style);
     while bar.position() < wanted || records.sent < records.streams {
         clock.check()?;
-        let pushes: Vec<Push> = (0..PUSHES_PER_LOOK).map(|_| records.push(FILL_PUSH_BYTES)).collect();
+        let pushes: Vec<EncodedPush> = (0..PUSHES_PER_POLL).map(|_| records.push(FILL_PUSH_BYTES)).collect();
         let loading = ingest::load(cluster, client, ProgressBar::hidden(), pushes.into_iter(), WRITERS);
         timeout_at(clock.until, loading).await.context("filling timed out")??;
-        bar.set_position(Held::by(client, &cluster.nodes[0].url).await?.segments as u64);
+        bar.set_position(NodeDataSize::fetch(client, &cluster.nodes[0].url).await?.segments as u64);
     }
     bar.finish_and_clear();
     Ok(())
 }
 
-async fn ask(report: &mut Report, records: &Records, asked: &Asked<'_>, clock: Clock) -> Result<()> {
+async fn measure_queries(report: &mut BenchReport, records: &RecordGenerator, runner: &QueryRunner<'_>, clock: BenchClock) -> Result<()> {
     for question in records.questions() {
         clock.phase(question.name)?;
-        match asked.median(&question).await {
+        match runner.median(&question).await {
             Ok((median, _)) => {
                 report.milliseconds(&format!("query latency over 24h: {}", question.name), median);
             }
@@ -209,12 +209,12 @@ async fn ask(report: &mut Report, records: &Records, asked: &Asked<'_>, clock: C
 
 /// Pushes to all streams at full speed.
 async fn push(
-    report: &mut Report,
-    records: &mut Records,
+    report: &mut BenchReport,
+    records: &mut RecordGenerator,
     bytes: u64,
     cluster: &LocalCluster,
     client: &Client,
-    clock: Clock,
+    clock: BenchClock,
 ) -> Result<()> {
     clock.phase("pushing at full speed")?;
     let until = records.line_bytes + bytes;
@@ -235,15 +235,15 @@ mod tests {
 
     #[test]
     fn all_records_are_within_the_queried_day() {
-        let records = Records { streams: 9, start: 0, sent: 0, line_bytes: 0 };
-        let day = SPAN.unsigned_abs() / APART;
+        let records = RecordGenerator { streams: 9, start: 0, sent: 0, line_bytes: 0 };
+        let day = SPAN.unsigned_abs() / TIMESTAMP_STEP;
         assert_eq!((records.time(0), records.time(day)), (1, 1));
         assert!(records.time(day - 1) < SPAN);
     }
 
     #[test]
     fn records_are_counted_by_stream_and_by_service() {
-        let mut records = Records { streams: 1_000, start: 0, sent: 0, line_bytes: 0 };
+        let mut records = RecordGenerator { streams: 1_000, start: 0, sent: 0, line_bytes: 0 };
         let push = records.push(100_000);
         assert!(records.sent > 1_500 && records.line_bytes == push.line_bytes as u64);
         let of = |wanted: fn(u64) -> bool| (0..records.sent).filter(|at| wanted(at % 1_000)).count() as u64;

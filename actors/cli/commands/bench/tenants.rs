@@ -12,19 +12,19 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::requests::body;
-use super::wire::Wire;
-use super::{ATTEMPT, Common, Report, Scratch, quantile, start};
+use super::wire::RawHttpClient;
+use super::{ATTEMPT_TIMEOUT, CommonBenchArgs, BenchReport, ScratchDir, quantile, start};
 
 /// Interval between a well-behaved tenant's requests.
-const EVERY: Duration = Duration::from_millis(50);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
 /// Records per request, for well-behaved tenants and for the noisy tenant.
 const RECORDS: (usize, usize) = (20, 500);
 /// The multiple of its rate limit that the noisy tenant sends.
-const TIMES: u64 = 10;
+const OVERLOAD_FACTOR: u64 = 10;
 /// Approximate bytes that one record counts against the rate limit.
 const RECORD_BYTES: u64 = 45;
 /// Target for the other tenants' latency, as a multiple of that without the noisy tenant.
-const SLOWER_AT_MOST: f64 = 2.0;
+const SLOWDOWN_MAX: f64 = 2.0;
 const GREEDY: &str = "greedy";
 
 #[derive(ClapArgs, Debug)]
@@ -45,20 +45,20 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 3)]
     rounds: u32,
     #[command(flatten)]
-    pub(super) common: Common,
+    pub(super) common: CommonBenchArgs,
 }
 
-pub(super) async fn run(args: &Args) -> Result<Report> {
+pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     let Args { nodes, tenants, rate, seconds, rounds, .. } = args;
     let data = format!(
-        "{tenants} tenants each push {} short lines as JSON every {} ms; a noisy tenant sends {TIMES} times its limit of {rate} bytes/s",
+        "{tenants} tenants each push {} short lines as JSON every {} ms; a noisy tenant sends {OVERLOAD_FACTOR} times its limit of {rate} bytes/s",
         RECORDS.0,
-        EVERY.as_millis()
+        REQUEST_INTERVAL.as_millis()
     );
     let mut report =
-        Report::new(format!("Tenant isolation: {nodes} nodes, {rounds} rounds, {seconds} s per phase"), data);
-    let scratch = Scratch::make(&args.common)?;
-    let client = Client::new(ATTEMPT);
+        BenchReport::new(format!("Tenant isolation: {nodes} nodes, {rounds} rounds, {seconds} s per phase"), data);
+    let scratch = ScratchDir::make(&args.common)?;
+    let client = Client::new(ATTEMPT_TIMEOUT);
     let cluster = start(&scratch, *nodes, 16, &client).await?;
     let urls = cluster.urls();
     limit(&client, &urls[0], *rate).await?;
@@ -67,11 +67,11 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     let nodes: Vec<SocketAddr> = urls.iter().map(address).collect::<Result<_>>()?;
 
     let length = Duration::from_secs(*seconds);
-    let (mut alone, mut beside, mut greedy) = (Sent::default(), Sent::default(), Sent::default());
+    let (mut alone, mut beside, mut greedy) = (TenantResults::default(), TenantResults::default(), TenantResults::default());
     for _ in 0..*rounds {
-        alone.add(others(&nodes, *tenants, length).await?);
-        let sending = tokio::spawn(too_much(nodes.clone(), *rate, length));
-        beside.add(others(&nodes, *tenants, length).await?);
+        alone.add(run_quiet_tenants(&nodes, *tenants, length).await?);
+        let sending = tokio::spawn(run_noisy_tenant(nodes.clone(), *rate, length));
+        beside.add(run_quiet_tenants(&nodes, *tenants, length).await?);
         greedy.add(sending.await.context("the noisy tenant's task failed")??);
     }
     alone.took.sort_unstable();
@@ -85,7 +85,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
         );
         figure.over(without.as_secs_f64() * 1e3);
         if of > 0.9 {
-            figure.at_most(SLOWER_AT_MOST * without.as_secs_f64() * 1e3);
+            figure.at_most(SLOWDOWN_MAX * without.as_secs_f64() * 1e3);
         }
     }
     report.figure("rejected requests of the other tenants", (alone.refused + beside.refused) as f64, "").at_most(0.0);
@@ -105,13 +105,13 @@ async fn limit(client: &Client, url: &str, rate: u64) -> Result<()> {
 
 /// The combined results of a group of senders.
 #[derive(Default)]
-struct Sent {
+struct TenantResults {
     /// Latencies of the stored requests.
     took: Vec<Duration>,
     refused: u64,
 }
 
-impl Sent {
+impl TenantResults {
     fn add(&mut self, other: Self) {
         self.took.extend(other.took);
         self.refused += other.refused;
@@ -119,29 +119,29 @@ impl Sent {
 }
 
 /// Runs the well-behaved tenants, spread round-robin across the nodes.
-async fn others(nodes: &[SocketAddr], tenants: usize, length: Duration) -> Result<Sent> {
+async fn run_quiet_tenants(nodes: &[SocketAddr], tenants: usize, length: Duration) -> Result<TenantResults> {
     let mut senders = JoinSet::new();
     for tenant in 0..tenants {
         let node = nodes[tenant % nodes.len()];
-        senders.spawn(paced(node, format!("tenant-{tenant}"), tenant, EVERY, RECORDS.0, length));
+        senders.spawn(send_at_interval(node, format!("tenant-{tenant}"), tenant, REQUEST_INTERVAL, RECORDS.0, length));
     }
     gathered(senders).await
 }
 
 /// Runs the noisy tenant, with one connection to each node.
-async fn too_much(nodes: Vec<SocketAddr>, rate: u64, length: Duration) -> Result<Sent> {
+async fn run_noisy_tenant(nodes: Vec<SocketAddr>, rate: u64, length: Duration) -> Result<TenantResults> {
     let request = RECORDS.1 as u64 * RECORD_BYTES;
-    let a_second = (rate * TIMES) as f64 / request as f64 / nodes.len() as f64;
+    let a_second = (rate * OVERLOAD_FACTOR) as f64 / request as f64 / nodes.len() as f64;
     let every = Duration::from_secs_f64(1.0 / a_second);
     let mut senders = JoinSet::new();
     for (at, node) in nodes.into_iter().enumerate() {
-        senders.spawn(paced(node, GREEDY.to_owned(), at, every, RECORDS.1, length));
+        senders.spawn(send_at_interval(node, GREEDY.to_owned(), at, every, RECORDS.1, length));
     }
     gathered(senders).await
 }
 
-async fn gathered(mut senders: JoinSet<Result<Sent>>) -> Result<Sent> {
-    let mut all = Sent::default();
+async fn gathered(mut senders: JoinSet<Result<TenantResults>>) -> Result<TenantResults> {
+    let mut all = TenantResults::default();
     while let Some(sent) = senders.join_next().await {
         all.add(sent.context("sender task failed")??);
     }
@@ -150,16 +150,16 @@ async fn gathered(mut senders: JoinSet<Result<Sent>>) -> Result<Sent> {
 
 /// Sends a request on every tick, whatever the previous response was. Latency is measured from the tick, so it includes the wait behind a
 /// slow response.
-async fn paced(
+async fn send_at_interval(
     to: SocketAddr,
     tenant: String,
     sender: usize,
     every: Duration,
     records: usize,
     length: Duration,
-) -> Result<Sent> {
-    let mut wire = Wire::connect(to).await.context("connecting")?.of(&tenant);
-    let (began, mut number, mut sent) = (Instant::now(), 0, Sent::default());
+) -> Result<TenantResults> {
+    let mut wire = RawHttpClient::connect(to).await.context("connecting")?.with_tenant(&tenant);
+    let (began, mut number, mut sent) = (Instant::now(), 0, TenantResults::default());
     let mut beats = interval(every);
     beats.set_missed_tick_behavior(MissedTickBehavior::Burst);
     while began.elapsed() < length {

@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::Args as ClapArgs;
-use millpond::access::{Access, Grant, Role, Token};
+use millpond::access::{AccessState, Grant, Role, Token};
 use millpond_actors::secrets;
 
-use super::Report;
+use super::BenchReport;
 use crate::commands::now;
 
 /// Target time per check, in microseconds.
-const CHECK_AT_MOST: f64 = 5.0;
+const CHECK_MICROS_MAX: f64 = 5.0;
 /// Checks per pass. The fastest of `PASSES` passes counts.
 const CHECKS: usize = 100_000;
 const PASSES: usize = 5;
@@ -27,35 +27,35 @@ pub(super) struct Args {
     pub(super) json: bool,
 }
 
-pub(super) fn run(args: &Args) -> Result<Report> {
-    let shown: Vec<String> = (0..args.tokens).map(|_| secrets::token()).collect::<Result<_, _>>()?;
+pub(super) fn run(args: &Args) -> Result<BenchReport> {
+    let tokens: Vec<String> = (0..args.tokens).map(|_| secrets::token()).collect::<Result<_, _>>()?;
     let grant =
         Grant { roles: [Role::Write, Role::Read].into(), tenants: ["acme".to_owned()].into(), matchers: Vec::new() };
     let token = |at: usize| Token { name: format!("token-{at}"), grant: grant.clone(), created: now(), expires: None };
-    let access: Access = shown.iter().enumerate().map(|(at, secret)| (secrets::hash(secret), token(at))).collect();
-    let is_known = |secret: &String| access.identify(&secrets::hash(secret), now()).is_ok();
-    ensure!(shown.iter().all(is_known), "an issued token was not recognized");
+    let access: AccessState = tokens.iter().enumerate().map(|(at, secret)| (secrets::hash(secret), token(at))).collect();
+    let is_known = |secret: &String| access.authenticate(&secrets::hash(secret), now()).is_ok();
+    ensure!(tokens.iter().all(is_known), "an issued token was not recognized");
 
-    let mut report = Report::new(
+    let mut report = BenchReport::new(
         "Token verification: 1 core",
         format!("{} tokens, each with two roles and one tenant", args.tokens),
     );
-    let hashed = quickest(&shown, |secret| {
+    let hashed = quickest(&tokens, |secret| {
         black_box(secrets::hash(secret));
     });
-    let checked = quickest(&shown, |secret| {
+    let checked = quickest(&tokens, |secret| {
         black_box(is_known(secret));
     });
     report.figure("baseline: time to hash a token with SHA-256", hashed, "us");
-    report.figure_over("time to verify a token", checked, "us", hashed).at_most(CHECK_AT_MOST);
+    report.figure_over("time to verify a token", checked, "us", hashed).at_most(CHECK_MICROS_MAX);
     Ok(report)
 }
 
 /// Returns the microseconds per call in the fastest pass.
-fn quickest(shown: &[String], work: impl Fn(&String)) -> f64 {
+fn quickest(tokens: &[String], work: impl Fn(&String)) -> f64 {
     let pass = |_| {
         let began = Instant::now();
-        shown.iter().cycle().take(CHECKS).for_each(&work);
+        tokens.iter().cycle().take(CHECKS).for_each(&work);
         began.elapsed()
     };
     (0..PASSES).map(pass).min().unwrap_or(Duration::ZERO).as_secs_f64() * 1e6 / CHECKS as f64

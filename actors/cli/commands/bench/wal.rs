@@ -12,19 +12,19 @@ use bytes::Bytes;
 use clap::Args as ClapArgs;
 use millpond::entry::{Entry, EntryKind, Position};
 use millpond::id::{Index, ReplicaId, ShardId, Term};
-use millpond::storage::wal::{LogOp, Wal, WalOptions};
-use millpond_actors::host::disk::FolderDisk;
-use millpond_client::input::Generator;
+use millpond::storage::wal::{RaftLogOp, Wal, WalOptions};
+use millpond_actors::host::disk::DataDirDisk;
+use millpond_client::input::LineGenerator;
 
 use super::super::bytes_argument;
-use super::{Common, Report, Scratch, quantile};
+use super::{CommonBenchArgs, BenchReport, ScratchDir, quantile};
 
 /// Payload bytes per group commit.
 const GROUP_BYTES: u64 = 4 << 20;
 /// Number of shards that share the WAL.
 const SHARDS: u32 = 16;
 /// Number of groups between maintenance runs, which trim the entries that would have been sealed.
-const GROUPS_PER_TENDING: u64 = 8;
+const GROUPS_PER_MAINTENANCE: u64 = 8;
 const ROUNDS: usize = 3;
 
 #[derive(ClapArgs, Debug)]
@@ -36,7 +36,7 @@ pub(super) struct Args {
     #[arg(long, default_value = "64KiB", value_parser = bytes_argument)]
     entry: u64,
     #[command(flatten)]
-    pub(super) common: Common,
+    pub(super) common: CommonBenchArgs,
 }
 
 struct Round {
@@ -46,21 +46,21 @@ struct Round {
     syncs: u64,
 }
 
-pub(super) fn run(args: &Args) -> Result<Report> {
+pub(super) fn run(args: &Args) -> Result<BenchReport> {
     if args.common.input.is_some() {
         bail!("this benchmark writes random bytes: omit --input");
     }
     if args.entry == 0 || args.entry > GROUP_BYTES {
         bail!("--entry must be between 1 and {GROUP_BYTES} bytes");
     }
-    let scratch = Scratch::make(&args.common)?;
-    let mut draw = Generator::new(1);
+    let scratch = ScratchDir::make(&args.common)?;
+    let mut random = LineGenerator::new(1);
     let size = usize::try_from(args.entry).expect("an entry is no larger than a group");
-    let payload: Bytes = (0..size.div_ceil(8)).flat_map(|_| draw.draw().to_le_bytes()).take(size).collect();
+    let payload: Bytes = (0..size.div_ceil(8)).flat_map(|_| random.next_u64().to_le_bytes()).take(size).collect();
     let (mut plain, mut logged) = (Vec::new(), Vec::new());
     for round in 0..ROUNDS {
         plain.push(append(&scratch.0.join(format!("plain-{round}")), args, &payload)?);
-        logged.push(log(&scratch.0.join(format!("log-{round}")), args, &payload, draw.draw())?);
+        logged.push(write_wal(&scratch.0.join(format!("log-{round}")), args, &payload, random.next_u64())?);
     }
     let rate = |rounds: &[Round]| {
         let mut times: Vec<Duration> = rounds.iter().map(|round| round.took).collect();
@@ -68,7 +68,7 @@ pub(super) fn run(args: &Args) -> Result<Report> {
         rounds[0].payload as f64 / 1e6 / quantile(&times, 0.5).as_secs_f64()
     };
     let data = format!("{ROUNDS} rounds of {} bytes in entries of {} bytes, {SHARDS} shards", args.bytes, args.entry);
-    let mut report = Report::new("Write-ahead log (WAL)", data);
+    let mut report = BenchReport::new("Write-ahead log (WAL)", data);
     let baseline = rate(&plain);
     report.figure_over("WAL commit throughput, median", rate(&logged), "MB/s", baseline);
     report.figure("baseline: throughput of appending to a file, with fdatasync every 4 MiB, median", baseline, "MB/s");
@@ -102,10 +102,10 @@ fn append(path: &Path, args: &Args, payload: &[u8]) -> Result<Round> {
 }
 
 /// Writes the same bytes through the WAL. Trims entries older than one maintenance interval, as sealing would.
-fn log(folder: &Path, args: &Args, payload: &Bytes, seed: u64) -> Result<Round> {
-    let disk = Arc::new(FolderDisk::open(folder)?);
+fn write_wal(dir: &Path, args: &Args, payload: &Bytes, seed: u64) -> Result<Round> {
+    let disk = Arc::new(DataDirDisk::open(dir)?);
     let (mut wal, _) = Wal::open(disk, WalOptions::default(), seed)?;
-    wal.tend()?;
+    wal.maintain()?;
     let entries_per_shard = (GROUP_BYTES / args.entry).div_ceil(u64::from(SHARDS));
     let mut round = Round { took: Duration::ZERO, payload: 0, written: 0, syncs: 0 };
     let (mut next, mut sealed) = (1, 0);
@@ -118,7 +118,7 @@ fn log(folder: &Path, args: &Args, payload: &Bytes, seed: u64) -> Result<Round> 
             let entry =
                 |index| Entry { index: Index(index), term: Term(1), kind: EntryKind::Normal, payload: payload.clone() };
             let entries = (next..next + entries_per_shard).map(entry).collect();
-            let op = LogOp::Append { truncate_from: None, entries, hard_state: None };
+            let op = RaftLogOp::Append { truncate_from: None, entries, hard_state: None };
             wal.append(ShardId(shard), ReplicaId(1), op)?;
         }
         next += entries_per_shard;
@@ -126,18 +126,18 @@ fn log(folder: &Path, args: &Args, payload: &Bytes, seed: u64) -> Result<Round> 
         let flushed = wal.flush()?;
         round.written += flushed.bytes;
         round.syncs += flushed.syncs;
-        if group % GROUPS_PER_TENDING == 0 {
+        if group % GROUPS_PER_MAINTENANCE == 0 {
             for shard in (0..SHARDS).filter(|_| sealed > 0) {
                 let through = Position { index: Index(sealed), term: Term(1) };
-                wal.append(ShardId(shard), ReplicaId(1), LogOp::Trim { through })?;
+                wal.append(ShardId(shard), ReplicaId(1), RaftLogOp::Trim { through })?;
             }
             sealed = next - 1;
-            wal.tend()?;
+            wal.maintain()?;
         }
     }
     round.took = began.elapsed();
     drop(wal);
-    std::fs::remove_dir_all(folder)?;
+    std::fs::remove_dir_all(dir)?;
     Ok(round)
 }
 
@@ -147,11 +147,11 @@ mod tests {
 
     #[test]
     fn write_amplification_is_close_to_one() {
-        let folder = tempfile::tempdir().unwrap();
-        let common = Common { json: false, folder: None, input: None };
+        let dir = tempfile::tempdir().unwrap();
+        let common = CommonBenchArgs { json: false, dir: None, input: None };
         let args = Args { bytes: 200 << 20, entry: 64 << 10, common };
         let payload = Bytes::from(vec![7; 64 << 10]);
-        let round = log(&folder.path().join("log"), &args, &payload, 1).unwrap();
+        let round = write_wal(&dir.path().join("log"), &args, &payload, 1).unwrap();
         assert!(round.payload >= 200 << 20);
         assert!((1.0..1.05).contains(&(round.written as f64 / round.payload as f64)), "{}", round.written);
     }

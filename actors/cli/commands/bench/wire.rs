@@ -10,10 +10,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 
 /// Maximum size of the response headers.
-const HEAD_BYTES_MAX: usize = 16 << 10;
+const HEADER_BYTES_MAX: usize = 16 << 10;
 
 /// A single HTTP connection.
-pub(super) struct Wire {
+pub(super) struct RawHttpClient {
     stream: TcpStream,
     /// The preformatted tenant header, or empty for none.
     tenant: String,
@@ -30,7 +30,7 @@ pub(super) struct Reply {
     pub(super) took: Duration,
 }
 
-impl Wire {
+impl RawHttpClient {
     pub(super) async fn connect(address: SocketAddr) -> io::Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
@@ -39,15 +39,15 @@ impl Wire {
     }
 
     /// Sets the tenant for later pushes.
-    pub(super) fn of(self, tenant: &str) -> Self {
+    pub(super) fn with_tenant(self, tenant: &str) -> Self {
         Self { tenant: format!("x-scope-orgid: {tenant}\r\n"), ..self }
     }
 
     /// Pushes a JSON body.
     pub(super) async fn push(&mut self, body: &str) -> io::Result<Reply> {
         self.request.clear();
-        let head = "POST /loki/api/v1/push HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n";
-        self.request.extend_from_slice(head.as_bytes());
+        let headers = "POST /loki/api/v1/push HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n";
+        self.request.extend_from_slice(headers.as_bytes());
         self.request.extend_from_slice(self.tenant.as_bytes());
         self.request.extend_from_slice(format!("content-length: {}\r\n\r\n{body}", body.len()).as_bytes());
         self.exchange().await
@@ -63,37 +63,37 @@ impl Wire {
         let began = Instant::now();
         self.stream.write_all(&self.request).await?;
         self.read.clear();
-        let head = loop {
+        let headers = loop {
             if self.stream.read_buf(&mut self.read).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            if let Some(head) = Head::of(&self.read) {
-                break head;
+            if let Some(headers) = ResponseHeaders::parse(&self.read) {
+                break headers;
             }
-            if self.read.len() > HEAD_BYTES_MAX {
+            if self.read.len() > HEADER_BYTES_MAX {
                 return Err(io::ErrorKind::InvalidData.into());
             }
         };
-        while self.read.len() < head.end + head.body {
+        while self.read.len() < headers.end + headers.body {
             if self.stream.read_buf(&mut self.read).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
-        Ok(Reply { status: head.status, retry_after: head.retry_after, took: began.elapsed() })
+        Ok(Reply { status: headers.status, retry_after: headers.retry_after, took: began.elapsed() })
     }
 }
 
 /// The parts of the response headers that the benchmarks need. A response without `Content-Length` is taken to have no body.
 #[derive(Debug, PartialEq, Eq)]
-struct Head {
+struct ResponseHeaders {
     status: u16,
     end: usize,
     body: usize,
     retry_after: bool,
 }
 
-impl Head {
-    fn of(read: &[u8]) -> Option<Self> {
+impl ResponseHeaders {
+    fn parse(read: &[u8]) -> Option<Self> {
         let end = memchr::memmem::find(read, b"\r\n\r\n")? + 4;
         let text = std::str::from_utf8(&read[..end]).ok()?;
         let status = text.get(9..12)?.parse().ok()?;
@@ -107,7 +107,7 @@ impl Head {
 }
 
 /// A no-op server that responds to every request at once. Measures the limit of the clients and the loopback interface.
-pub(super) async fn answer_all(listener: TcpListener) {
+pub(super) async fn serve_no_op(listener: TcpListener) {
     while let Ok((mut stream, _)) = listener.accept().await {
         tokio::spawn(async move {
             // Ignore errors: the client is in this process and reports them.
@@ -129,18 +129,18 @@ mod tests {
     #[test]
     fn response_headers_are_parsed_once_complete() {
         let answer = b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\ncontent-length: 5\r\n\r\nwait\n";
-        let head = Head { status: 503, end: answer.len() - 5, body: 5, retry_after: true };
-        assert_eq!(Head::of(answer), Some(head));
-        assert_eq!(Head::of(&answer[..answer.len() - 6]), None);
-        assert_eq!(Head::of(b"HTTP/1.1 204 No Content\r\n\r\n").map(|head| (head.status, head.body)), Some((204, 0)));
+        let headers = ResponseHeaders { status: 503, end: answer.len() - 5, body: 5, retry_after: true };
+        assert_eq!(ResponseHeaders::parse(answer), Some(headers));
+        assert_eq!(ResponseHeaders::parse(&answer[..answer.len() - 6]), None);
+        assert_eq!(ResponseHeaders::parse(b"HTTP/1.1 204 No Content\r\n\r\n").map(|headers| (headers.status, headers.body)), Some((204, 0)));
     }
 
     #[tokio::test]
     async fn sequential_requests_reuse_one_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let answering = tokio::spawn(answer_all(listener));
-        let mut wire = Wire::connect(address).await.unwrap();
+        let answering = tokio::spawn(serve_no_op(listener));
+        let mut wire = RawHttpClient::connect(address).await.unwrap();
         for _ in 0..3 {
             assert_eq!(wire.push("{}").await.unwrap().status, 204);
         }

@@ -11,13 +11,13 @@ use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
 /// One PEM block, with the text before it.
 #[derive(Debug)]
-struct Block {
+struct PemBlock {
     text: String,
-    content: Content,
+    content: PemContent,
 }
 
 #[derive(Debug)]
-enum Content {
+enum PemContent {
     Authority(CertificateDer<'static>),
     List(CertificateRevocationListDer<'static>, RevocationList),
     Other,
@@ -25,9 +25,9 @@ enum Content {
 
 /// The parsed contents of `authority.pem`.
 #[derive(Debug, Default)]
-pub(super) struct Authorities(Vec<Block>);
+pub(super) struct CaBundle(Vec<PemBlock>);
 
-impl fmt::Display for Authorities {
+impl fmt::Display for CaBundle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|block| writeln!(f, "{}", block.text.trim_end()))
     }
@@ -43,51 +43,51 @@ pub(super) fn has_signed(authority: &[u8], certificate: &[u8]) -> bool {
     certificate.verify_signature(Some(authority.public_key())).is_ok()
 }
 
-impl Block {
+impl PemBlock {
     fn parse(text: String) -> Result<Self> {
         let content = if text.contains("-----BEGIN CERTIFICATE-----") {
-            Content::Authority(CertificateDer::from_pem_slice(text.as_bytes()).context("invalid certificate")?)
+            PemContent::Authority(CertificateDer::from_pem_slice(text.as_bytes()).context("invalid certificate")?)
         } else if text.contains("-----BEGIN X509 CRL-----") {
             let damaged = "invalid revocation list";
             let der = CertificateRevocationListDer::from_pem_slice(text.as_bytes()).context(damaged)?;
             let list = RevocationList::parse(&der).context(damaged)?;
-            Content::List(der, list)
+            PemContent::List(der, list)
         } else {
-            Content::Other
+            PemContent::Other
         };
         Ok(Self { text, content })
     }
 
     /// Returns this block's revocation list if the given CA signed it.
     fn list_of(&self, authority: &[u8]) -> Option<&RevocationList> {
-        let Content::List(der, list) = &self.content else { return None };
+        let PemContent::List(der, list) = &self.content else { return None };
         let ((_, signed), (_, authority)) = (parse_x509_crl(der).ok()?, parse_x509_certificate(authority).ok()?);
         signed.verify_signature(authority.public_key()).is_ok().then_some(list)
     }
 }
 
-impl Authorities {
+impl CaBundle {
     /// Parses PEM text and appends its blocks.
     pub(super) fn append(&mut self, text: &str) -> Result<()> {
         let mut block = String::new();
         for line in text.split_inclusive('\n') {
             block.push_str(line);
             if line.starts_with("-----END ") {
-                self.0.push(Block::parse(std::mem::take(&mut block))?);
+                self.0.push(PemBlock::parse(std::mem::take(&mut block))?);
             }
         }
         if !block.trim().is_empty() {
-            self.0.push(Block::parse(block)?);
+            self.0.push(PemBlock::parse(block)?);
         }
         Ok(())
     }
 
     pub(super) fn certificates(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
-        self.0.iter().filter_map(|block| if let Content::Authority(der) = &block.content { Some(der) } else { None })
+        self.0.iter().filter_map(|block| if let PemContent::Authority(der) = &block.content { Some(der) } else { None })
     }
 
     pub(super) fn lists(&self) -> impl Iterator<Item = &RevocationList> {
-        self.0.iter().filter_map(|block| if let Content::List(_, list) = &block.content { Some(list) } else { None })
+        self.0.iter().filter_map(|block| if let PemContent::List(_, list) = &block.content { Some(list) } else { None })
     }
 
     /// Returns the CA certificate that matches a private key.
@@ -114,6 +114,6 @@ impl Authorities {
     /// Removes a CA and its revocation lists. Certificates that it signed are no longer accepted.
     pub(super) fn remove(&mut self, authority: &[u8]) {
         self.take_revoked(authority);
-        self.0.retain(|block| !matches!(&block.content, Content::Authority(der) if **der == *authority));
+        self.0.retain(|block| !matches!(&block.content, PemContent::Authority(der) if **der == *authority));
     }
 }

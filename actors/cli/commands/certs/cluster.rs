@@ -6,8 +6,8 @@ use anyhow::{Result, ensure};
 use millpond::config::{HostPort, Name};
 use millpond::id::NodeId;
 
-use super::Place;
-use super::folder::Written;
+use super::ClusterFileArgs;
+use super::dir::WrittenFile;
 
 const MODE: u32 = 0o644;
 /// Number of nodes in a single-host cluster.
@@ -19,13 +19,13 @@ pub(super) fn node_file(node: NodeId) -> String {
 
 /// Returns the `[tls]` table for a node file.
 pub(super) fn tls_table(node: NodeId, mode: &str) -> String {
-    let said = if mode == "only" {
+    let transition = if mode == "only" {
         String::new()
     } else {
         format!("# Once every node has this table, set both to \"only\".\nnodes = \"{mode}\"\nclients = \"{mode}\"\n")
     };
     format!(
-        "[tls]\ncertificate = \"tls/node-{node}.pem\"\nkey = \"tls/node-{node}.key\"\nauthority = \"tls/authority.pem\"\n{said}"
+        "[tls]\ncertificate = \"tls/node-{node}.pem\"\nkey = \"tls/node-{node}.key\"\nauthority = \"tls/authority.pem\"\n{transition}"
     )
 }
 
@@ -40,25 +40,25 @@ fn addresses(hosts: &[String]) -> Result<Vec<[HostPort; 2]>> {
 }
 
 /// Writes the cluster file and the node files. Fails if a node file already exists.
-pub(super) fn write(place: &Place, name: &str, hosts: &[String]) -> Result<Vec<Written>> {
+pub(super) fn write(position: &ClusterFileArgs, name: &str, hosts: &[String]) -> Result<Vec<WrittenFile>> {
     let name = Name::try_from(name.to_owned()).map_err(anyhow::Error::msg)?;
-    let (addresses, folder) = (addresses(hosts)?, place.folder());
+    let (addresses, dir) = (addresses(hosts)?, position.dir());
     let mut cluster = format!("# Must be identical on every node.\nname = \"{name}\"\n");
     let mut written = Vec::new();
     for (node, [peer, http]) in (1..).map(NodeId).zip(&addresses) {
-        let file = folder.join(node_file(node));
+        let file = dir.join(node_file(node));
         ensure!(
             !file.exists(),
             "{} exists but {} does not: move the node file away first",
             file.display(),
-            place.cluster.display()
+            position.cluster.display()
         );
         let _ =
             write!(cluster, "\n[[nodes]]\nid = {node}\nname = \"node-{node}\"\npeer = \"{peer}\"\nhttp = \"{http}\"\n");
         let mut text = format!(
             "# Start it with: millpond serve --config {}\ncluster = \"{}\"\nid = {node}\n",
             node_file(node),
-            place.cluster.file_name().map_or_else(String::new, |name| name.to_string_lossy().into_owned())
+            position.cluster.file_name().map_or_else(String::new, |name| name.to_string_lossy().into_owned())
         );
         if hosts.is_empty() {
             let _ = writeln!(text, "data = \"millpond-data/node-{node}\"");
@@ -70,11 +70,11 @@ pub(super) fn write(place: &Place, name: &str, hosts: &[String]) -> Result<Vec<W
             "# Require a token or a client certificate.\nauthentication = true\n\n{}",
             tls_table(node, "only")
         );
-        super::folder::write(&file, &text, MODE)?;
-        written.push(Written { file, what: format!("node {node}") });
+        super::dir::write(&file, &text, MODE)?;
+        written.push(WrittenFile { file, what: format!("node {node}") });
     }
-    super::folder::write(&place.cluster, &cluster, MODE)?;
+    super::dir::write(&position.cluster, &cluster, MODE)?;
     written
-        .insert(0, Written { file: place.cluster.clone(), what: "cluster file, identical on every node".to_owned() });
+        .insert(0, WrittenFile { file: position.cluster.clone(), what: "cluster file, identical on every node".to_owned() });
     Ok(written)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Result;
-use millpond::config::{ClusterSettings, Host, Member};
+use millpond::config::{ClusterSettings, Host, NodeConfig};
 use millpond_actors::tls::{node_name, role_name};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -18,21 +18,21 @@ const DAY: u64 = 86_400;
 /// CA lifetime. Long, because a new CA has to be distributed to everyone who trusts the old one.
 const AUTHORITY_DAYS: u64 = 3_650;
 /// Seconds by which validity is backdated, to allow for clock skew.
-const EARLIER: u64 = 3_600;
+const BACKDATE_SECONDS: u64 = 3_600;
 
 /// The subject of a certificate: a node or a client role.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Whose {
+pub(super) struct CertSubject {
     /// The file name, without extension.
     pub(super) file: String,
     /// A description for the command's output.
-    pub(super) what: String,
+    pub(super) description: String,
     names: Vec<String>,
 }
 
-impl Whose {
+impl CertSubject {
     /// Returns a node's subject, with its identity name and the host names that clients use.
-    pub(super) fn node(cluster: &ClusterSettings, node: &Member) -> Self {
+    pub(super) fn node(cluster: &ClusterSettings, node: &NodeConfig) -> Self {
         let own = node_name(cluster.name.as_str(), node.id);
         let known = [node.http.host(), node.peer.host()].into_iter().flatten().map(|host| match host {
             Host::Address(address) => address.to_string(),
@@ -47,20 +47,20 @@ impl Whose {
                 true
             }
         });
-        Self { file: format!("node-{}", node.id), what: format!("certificate and key of node {}", node.id), names }
+        Self { file: format!("node-{}", node.id), description: format!("certificate and key of node {}", node.id), names }
     }
 
     /// Returns the subject for clients with a role.
     pub(super) fn client(cluster: &str, role: &str) -> Self {
-        let what = format!("client certificate and key for role {role}");
-        Self { file: role.to_owned(), what, names: vec![role_name(cluster, role)] }
+        let description = format!("client certificate and key for role {role}");
+        Self { file: role.to_owned(), description, names: vec![role_name(cluster, role)] }
     }
 }
 
-fn lasting(params: &mut CertificateParams, days: u64) {
+fn set_validity(params: &mut CertificateParams, days: u64) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let epoch = date_time_ymd(1970, 1, 1);
-    params.not_before = epoch + now.saturating_sub(Duration::from_secs(EARLIER));
+    params.not_before = epoch + now.saturating_sub(Duration::from_secs(BACKDATE_SECONDS));
     params.not_after = epoch + now + Duration::from_secs(days * DAY);
 }
 
@@ -70,7 +70,7 @@ pub(super) fn authority(cluster: &str) -> Result<(String, String)> {
     params.distinguished_name.push(DnType::CommonName, format!("authority of the Millpond cluster {cluster}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    lasting(&mut params, AUTHORITY_DAYS);
+    set_validity(&mut params, AUTHORITY_DAYS);
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     // Many TLS libraries look up an issuer by name, so the old and new CA of a rotation need different names.
     params.distinguished_name.push(DnType::OrganizationalUnitName, tag(key.public_key_raw()));
@@ -104,13 +104,13 @@ impl Signer {
     }
 
     /// Issues a certificate. Returns it and its key in PEM.
-    pub(super) fn issue(&self, whose: &Whose, days: u32) -> Result<(String, String)> {
-        let mut params = CertificateParams::new(whose.names.clone())?;
-        params.distinguished_name.push(DnType::CommonName, whose.names.first().map_or("", String::as_str));
+    pub(super) fn issue(&self, subject: &CertSubject, days: u32) -> Result<(String, String)> {
+        let mut params = CertificateParams::new(subject.names.clone())?;
+        params.distinguished_name.push(DnType::CommonName, subject.names.first().map_or("", String::as_str));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
-        lasting(&mut params, u64::from(days));
+        set_validity(&mut params, u64::from(days));
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         Ok((params.signed_by(&key, &self.issuer)?.pem(), key.serialize_pem()))
     }
@@ -131,7 +131,7 @@ impl Signer {
             Some(KeyIdMethod::PreSpecified(key.0.to_vec()))
         });
         let params = CertificateRevocationListParams {
-            this_update: epoch + now.saturating_sub(Duration::from_secs(EARLIER)),
+            this_update: epoch + now.saturating_sub(Duration::from_secs(BACKDATE_SECONDS)),
             // The list is not reissued on a schedule, so it is valid for as long as a CA.
             next_update: epoch + now + Duration::from_secs(AUTHORITY_DAYS * DAY),
             crl_number: u64::try_from(now.as_millis())?.into(),

@@ -2,7 +2,7 @@
 
 mod authorities;
 mod cluster;
-mod folder;
+mod dir;
 mod issue;
 mod list;
 
@@ -15,8 +15,8 @@ use millpond::access::Role;
 use millpond::config::{ClusterFile, ClusterSettings};
 
 use super::admin::table;
-use folder::{Folder, Written};
-use issue::Whose;
+use dir::{CertDir, WrittenFile};
+use issue::CertSubject;
 
 /// The configuration file shared by all nodes.
 const CLUSTER_FILE: &str = "cluster.toml";
@@ -41,17 +41,17 @@ pub(crate) struct Args {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    Create(Create),
-    Client(Client),
-    Renew(Renew),
-    Revoke(Revoke),
-    Rotate(Rotate),
-    Retire(Retire),
-    List(List),
+    Create(CreateCertsArgs),
+    Client(ClientCertArgs),
+    Renew(RenewArgs),
+    Revoke(RevokeCertsArgs),
+    Rotate(RotateArgs),
+    Retire(RetireArgs),
+    List(CertListArgs),
 }
 
 #[derive(ClapArgs, Debug)]
-struct Place {
+struct ClusterFileArgs {
     /// Cluster file; certificates are kept in the `tls` directory next to it
     #[arg(long, value_name = "FILE", default_value = CLUSTER_FILE)]
     cluster: PathBuf,
@@ -68,9 +68,9 @@ If the cluster file does not exist, it is created along with a file for each nod
 again after adding a node to the cluster file.
 
 Anyone with `authority.key` can issue certificates for any node or role. Do not copy it to the nodes."#)]
-struct Create {
+struct CreateCertsArgs {
     #[command(flatten)]
-    place: Place,
+    position: ClusterFileArgs,
     /// Cluster name, if a new cluster file is written
     #[arg(long, value_name = "NAME", default_value = "logs")]
     name: String,
@@ -78,11 +78,11 @@ struct Create {
     #[arg(long, value_name = "HOST,HOST,...", value_delimiter = ',')]
     hosts: Vec<String>,
     #[command(flatten)]
-    life: Life,
+    validity: ValidityArgs,
 }
 
 #[derive(ClapArgs, Clone, Copy, Debug)]
-struct Life {
+struct ValidityArgs {
     /// Validity period of the certificates, in days
     #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3_650))]
     days: u32,
@@ -94,14 +94,14 @@ struct Life {
   millpond certs client read
 
 The certificate grants the role for all tenants. For narrower access, create a token instead."#)]
-struct Client {
+struct ClientCertArgs {
     /// Role that the certificate grants
     #[arg(value_name = "ROLE", value_parser = Role::ALL.map(Role::as_str))]
     role: String,
     #[command(flatten)]
-    place: Place,
+    position: ClusterFileArgs,
     #[command(flatten)]
-    life: Life,
+    validity: ValidityArgs,
 }
 
 /// Reissue all node and client certificates
@@ -111,11 +111,11 @@ struct Client {
 
 Nodes load the new certificates within seconds, without a restart. Revoked certificates are not renewed. The old certificates
 stay valid until they expire, and are kept in tls/replaced so that you can revoke them."#)]
-struct Renew {
+struct RenewArgs {
     #[command(flatten)]
-    place: Place,
+    position: ClusterFileArgs,
     #[command(flatten)]
-    life: Life,
+    validity: ValidityArgs,
 }
 
 /// Revoke certificates, so that nodes reject them and close their connections
@@ -125,12 +125,12 @@ struct Renew {
 
 Adds a certificate revocation list (CRL) to tls/authority.pem. Copy that file to every node; they load it within seconds. To
 revoke a certificate from another CA, append that CA's CRL to the file instead."#)]
-struct Revoke {
+struct RevokeCertsArgs {
     /// Certificate files to revoke, in PEM format
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     #[command(flatten)]
-    place: Place,
+    position: ClusterFileArgs,
 }
 
 /// Start a CA rotation: add a new CA, which signs all new certificates
@@ -141,9 +141,9 @@ struct Revoke {
   millpond certs retire      then copy tls/authority.pem again
 
 Both CAs are trusted until the last step."#)]
-struct Rotate {
+struct RotateArgs {
     #[command(flatten)]
-    place: Place,
+    position: ClusterFileArgs,
 }
 
 /// Finish a CA rotation: remove the old CA
@@ -153,21 +153,21 @@ struct Rotate {
 
 Nodes then reject all certificates from the old CA and close the connections that use them. CAs that you added to
 tls/authority.pem yourself are kept."#)]
-struct Retire {
+struct RetireArgs {
     #[command(flatten)]
-    place: Place,
+    position: ClusterFileArgs,
 }
 
 /// List the certificates with their holders, expiry dates and revocation status
 #[derive(ClapArgs, Debug)]
 #[command(visible_alias = "ls", after_help = "Example:\n  millpond certs list")]
-struct List {
+struct CertListArgs {
     #[command(flatten)]
-    place: Place,
+    position: ClusterFileArgs,
 }
 
-impl Place {
-    fn folder(&self) -> PathBuf {
+impl ClusterFileArgs {
+    fn dir(&self) -> PathBuf {
         self.cluster.parent().unwrap_or(Path::new("")).to_owned()
     }
 
@@ -178,10 +178,10 @@ impl Place {
     }
 
     /// Returns the certificate directory. Fails if it has no CA.
-    fn opened(&self) -> Result<Folder> {
-        let folder = Folder::new(&self.folder());
-        ensure!(folder.has_authority(), "no CA found in {folder}: run `millpond certs create` first");
-        Ok(folder)
+    fn open_cert_dir(&self) -> Result<CertDir> {
+        let dir = CertDir::new(&self.dir());
+        ensure!(dir.has_authority(), "no CA found in {dir}: run `millpond certs create` first");
+        Ok(dir)
     }
 }
 
@@ -190,46 +190,46 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
         Command::Create(args) => create(&args)?,
         Command::Client(args) => client(&args)?,
         Command::Renew(args) => renew(&args)?,
-        Command::Revoke(args) => told(&[args.place.opened()?.revoke(&args.files)?])?,
+        Command::Revoke(args) => print_written(&[args.position.open_cert_dir()?.revoke(&args.files)?])?,
         Command::Rotate(args) => rotate(&args)?,
         Command::Retire(args) => retire(&args)?,
-        Command::List(args) => table(&list::rows(&args.place.opened()?)?).iter().try_for_each(|line| say!("{line}"))?,
+        Command::List(args) => table(&list::rows(&args.position.open_cert_dir()?)?).iter().try_for_each(|line| say!("{line}"))?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn told(written: &[Written]) -> Result<()> {
-    written.iter().try_for_each(|Written { file, what }| say!("{}  {what}", file.display()))?;
+fn print_written(written: &[WrittenFile]) -> Result<()> {
+    written.iter().try_for_each(|WrittenFile { file, what }| say!("{}  {what}", file.display()))?;
     Ok(())
 }
 
-fn create(args: &Create) -> Result<()> {
+fn create(args: &CreateCertsArgs) -> Result<()> {
     let mut written = Vec::new();
-    if !args.place.cluster.exists() {
-        written.extend(cluster::write(&args.place, &args.name, &args.hosts)?);
+    if !args.position.cluster.exists() {
+        written.extend(cluster::write(&args.position, &args.name, &args.hosts)?);
     } else if !args.hosts.is_empty() {
-        bail!("{} already exists and defines the nodes: omit --hosts", args.place.cluster.display());
+        bail!("{} already exists and defines the nodes: omit --hosts", args.position.cluster.display());
     }
-    let settings = args.place.read()?;
-    let (folder, days) = (Folder::new(&args.place.folder()), args.life.days);
-    if !folder.has_authority() {
-        written.push(folder.found(settings.name.as_str())?);
+    let settings = args.position.read()?;
+    let (dir, days) = (CertDir::new(&args.position.dir()), args.validity.days);
+    if !dir.has_authority() {
+        written.push(dir.create_authority(settings.name.as_str())?);
     }
-    let nodes = settings.nodes.iter().map(|node| Whose::node(&settings, node));
-    for whose in nodes.chain([Whose::client(settings.name.as_str(), "admin")]) {
-        if !folder.has(&whose)? {
-            written.push(folder.issue(&whose, days)?);
+    let nodes = settings.nodes.iter().map(|node| CertSubject::node(&settings, node));
+    for subject in nodes.chain([CertSubject::client(settings.name.as_str(), "admin")]) {
+        if !dir.has(&subject)? {
+            written.push(dir.issue(&subject, days)?);
         }
     }
     if written.is_empty() {
         return Ok(say!(
             "every node in {} already has a certificate; to reissue them, run `millpond certs renew`",
-            args.place.cluster.display()
+            args.position.cluster.display()
         )?);
     }
-    told(&written)?;
+    print_written(&written)?;
     for node in &settings.nodes {
-        let file = args.place.folder().join(cluster::node_file(node.id));
+        let file = args.position.dir().join(cluster::node_file(node.id));
         if !std::fs::read_to_string(&file).is_ok_and(|text| text.contains("[tls]")) {
             say!(
                 "\nAdd this to the node file of {}. Paths are relative to that file:\n{}",
@@ -241,34 +241,34 @@ fn create(args: &Create) -> Result<()> {
     Ok(())
 }
 
-fn client(args: &Client) -> Result<()> {
-    let settings = args.place.read()?;
-    let whose = Whose::client(settings.name.as_str(), &args.role);
-    told(&[args.place.opened()?.issue(&whose, args.life.days)?])
+fn client(args: &ClientCertArgs) -> Result<()> {
+    let settings = args.position.read()?;
+    let subject = CertSubject::client(settings.name.as_str(), &args.role);
+    print_written(&[args.position.open_cert_dir()?.issue(&subject, args.validity.days)?])
 }
 
 /// Returns the nodes and roles that have an unrevoked certificate.
-fn holders(settings: &ClusterSettings, folder: &Folder) -> Result<Vec<Whose>> {
-    let nodes = settings.nodes.iter().map(|node| Whose::node(settings, node));
-    let clients = Role::ALL.map(|role| Whose::client(settings.name.as_str(), role.as_str()));
-    let has = |whose: Whose| folder.has(&whose).map(|has| has.then_some(whose)).transpose();
+fn holders(settings: &ClusterSettings, dir: &CertDir) -> Result<Vec<CertSubject>> {
+    let nodes = settings.nodes.iter().map(|node| CertSubject::node(settings, node));
+    let clients = Role::ALL.map(|role| CertSubject::client(settings.name.as_str(), role.as_str()));
+    let has = |subject: CertSubject| dir.has(&subject).map(|has| has.then_some(subject)).transpose();
     nodes.chain(clients).filter_map(has).collect()
 }
 
-fn renew(args: &Renew) -> Result<()> {
-    let (settings, folder) = (args.place.read()?, args.place.opened()?);
-    let holders = holders(&settings, &folder)?;
-    let written = holders.iter().map(|whose| folder.issue(whose, args.life.days)).collect::<Result<Vec<_>>>()?;
-    ensure!(!written.is_empty(), "no certificates found in {folder}: run `millpond certs create`");
-    told(&written)
+fn renew(args: &RenewArgs) -> Result<()> {
+    let (settings, dir) = (args.position.read()?, args.position.open_cert_dir()?);
+    let holders = holders(&settings, &dir)?;
+    let written = holders.iter().map(|subject| dir.issue(subject, args.validity.days)).collect::<Result<Vec<_>>>()?;
+    ensure!(!written.is_empty(), "no certificates found in {dir}: run `millpond certs create`");
+    print_written(&written)
 }
 
-fn rotate(args: &Rotate) -> Result<()> {
-    told(&args.place.opened()?.rotate(args.place.read()?.name.as_str())?)?;
+fn rotate(args: &RotateArgs) -> Result<()> {
+    print_written(&args.position.open_cert_dir()?.rotate(args.position.read()?.name.as_str())?)?;
     Ok(say!("\nCopy authority.pem to every node and client, then run `millpond certs renew`.")?)
 }
 
-fn retire(args: &Retire) -> Result<()> {
-    let (settings, folder) = (args.place.read()?, args.place.opened()?);
-    told(&[folder.retire(&holders(&settings, &folder)?)?])
+fn retire(args: &RetireArgs) -> Result<()> {
+    let (settings, dir) = (args.position.read()?, args.position.open_cert_dir()?);
+    print_written(&[dir.retire(&holders(&settings, &dir)?)?])
 }

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use super::answer::{Series, time};
-use crate::commands::table::{Side, Table};
-use crate::commands::{Paint, selector};
+use super::response::{Series, time};
+use crate::commands::table::{ColumnAlignment, Table};
+use crate::commands::{TextStyle, selector};
 
 /// Height of a single-series plot.
 const PLOT_ROWS: usize = 10;
@@ -27,7 +27,7 @@ const BARS_ASCII: [char; 8] = ['_', '.', ':', '-', '=', '+', '*', '#'];
 pub(super) struct Canvas<'a> {
     pub(super) width: usize,
     pub(super) unicode: bool,
-    pub(super) paint: Paint,
+    pub(super) paint: TextStyle,
     /// The queried range, in seconds since the Unix epoch.
     pub(super) range: (f64, f64),
     /// The query, used as the title of a series without labels.
@@ -81,11 +81,11 @@ fn step(curve: &[(f64, f64)]) -> Option<f64> {
 
 impl Canvas<'_> {
     /// Writes the chart.
-    pub(super) fn draw(&self, out: &mut impl Write, series: &[Series]) -> io::Result<()> {
+    pub(super) fn render(&self, out: &mut impl Write, series: &[Series]) -> io::Result<()> {
         match series {
             [] => Ok(()),
             [one] => self.plot(out, one),
-            several => self.lines(out, several),
+            several => self.sparklines(out, several),
         }
     }
 
@@ -148,7 +148,7 @@ impl Canvas<'_> {
 
     /// Rasterizes a curve. Returns the lowest and highest row touched in each column, counting rows from the bottom. Points more than one
     /// step apart are not connected.
-    fn traced(
+    fn rasterize(
         &self,
         curve: &[(f64, f64)],
         (low, high): (f64, f64),
@@ -188,18 +188,18 @@ impl Canvas<'_> {
     fn braille(&self, curve: &[(f64, f64)], scale: (f64, f64), columns: usize) -> Vec<String> {
         let mut cells = vec![vec![0_u32; columns]; PLOT_ROWS];
         let height = PLOT_ROWS * 4;
-        for (column, touched) in self.traced(curve, scale, columns * 2, height).into_iter().enumerate() {
+        for (column, touched) in self.rasterize(curve, scale, columns * 2, height).into_iter().enumerate() {
             for row in touched.map_or(0..0, |(least, most)| least..most + 1) {
                 let above = height - 1 - row;
                 cells[above / 4][column / 2] |= DOTS[column % 2][above % 4];
             }
         }
-        let letter = |dots: &u32| char::from_u32(0x2800 + dots).filter(|_| *dots > 0).unwrap_or(' ');
-        cells.iter().map(|row| row.iter().map(letter).collect()).collect()
+        let character = |dots: &u32| char::from_u32(0x2800 + dots).filter(|_| *dots > 0).unwrap_or(' ');
+        cells.iter().map(|row| row.iter().map(character).collect()).collect()
     }
 
     fn stars(&self, curve: &[(f64, f64)], scale: (f64, f64), columns: usize) -> Vec<String> {
-        let touched = self.traced(curve, scale, columns, PLOT_ROWS);
+        let touched = self.rasterize(curve, scale, columns, PLOT_ROWS);
         let row = |row: usize| {
             let star =
                 |touched: &Option<(usize, usize)>| touched.is_some_and(|(least, most)| (least..=most).contains(&row));
@@ -208,7 +208,7 @@ impl Canvas<'_> {
         (0..PLOT_ROWS).rev().map(row).collect()
     }
 
-    fn lines(&self, out: &mut impl Write, series: &[Series]) -> io::Result<()> {
+    fn sparklines(&self, out: &mut impl Write, series: &[Series]) -> io::Result<()> {
         let shared = shared(series);
         if !shared.is_empty() {
             let labels = selector(shared.iter().map(|(name, value)| (*name, *value)));
@@ -225,18 +225,18 @@ impl Canvas<'_> {
         let names: Vec<String> = series.iter().map(own).collect();
         let stats: Vec<[String; 3]> = series.iter().zip(&curves).map(|(series, curve)| stats(series, curve)).collect();
         let empty = vec![String::new(); series.len()];
-        let beside = laid_out(&names, &empty, "", &stats, true).width() + LINE_MIN <= self.width;
-        let around = laid_out(&names, &empty, "", &stats, beside).width();
+        let beside = sparkline_table(&names, &empty, "", &stats, true).width() + LINE_MIN <= self.width;
+        let around = sparkline_table(&names, &empty, "", &stats, beside).width();
         let columns = self.width.saturating_sub(around).max(COLUMNS_MIN).min(points);
-        let lines: Vec<String> = curves.iter().map(|curve| self.line(curve, columns)).collect();
+        let lines: Vec<String> = curves.iter().map(|curve| self.sparkline(curve, columns)).collect();
         let (from, to) = self.ends();
         let between = columns.saturating_sub(from.len() + to.len());
         let title = if between > 0 { format!("{from}{:between$}{to}", "") } else { String::new() };
-        laid_out(&names, &lines, &title, &stats, beside).write(out, self.paint)?;
+        sparkline_table(&names, &lines, &title, &stats, beside).write(out, self.paint)?;
         writeln!(out, "{}", self.paint.dim("each line spans its own min to its max"))
     }
 
-    fn line(&self, curve: &[(f64, f64)], columns: usize) -> String {
+    fn sparkline(&self, curve: &[(f64, f64)], columns: usize) -> String {
         let Some((least, most)) = extremes(curve) else { return " ".repeat(columns) };
         let mut tops: Vec<Option<f64>> = vec![None; columns];
         for (at, value) in curve {
@@ -267,10 +267,10 @@ fn last(series: &Series) -> String {
 }
 
 /// Builds the table of sparklines and statistics, with names beside or above the lines.
-fn laid_out(names: &[String], lines: &[String], title: &str, stats: &[[String; 3]], beside: bool) -> Table {
-    let numbers = ["min", "max", "last"].map(|name| (name.to_owned(), Side::Right));
-    let line = [(title.to_owned(), Side::Left)];
-    let name = beside.then(|| ("series".to_owned(), Side::Left));
+fn sparkline_table(names: &[String], lines: &[String], title: &str, stats: &[[String; 3]], beside: bool) -> Table {
+    let numbers = ["min", "max", "last"].map(|name| (name.to_owned(), ColumnAlignment::Right));
+    let line = [(title.to_owned(), ColumnAlignment::Left)];
+    let name = beside.then(|| ("series".to_owned(), ColumnAlignment::Left));
     let mut table = Table::new(name.into_iter().chain(line).chain(numbers));
     for ((name, line), stats) in names.iter().zip(lines).zip(stats) {
         let cells = [line.clone()].into_iter().chain(stats.clone());
@@ -299,9 +299,9 @@ mod tests {
         Series { metric, values: values.iter().map(|(at, value)| (*at, (*value).to_owned())).collect() }
     }
 
-    fn drawn(width: usize, unicode: bool, range: (f64, f64), series: &[Series]) -> Vec<String> {
+    fn rendered(width: usize, unicode: bool, range: (f64, f64), series: &[Series]) -> Vec<String> {
         let mut out = Vec::new();
-        Canvas { width, unicode, paint: Paint::plain(), range, query: "rate(x)" }.draw(&mut out, series).unwrap();
+        Canvas { width, unicode, paint: TextStyle::plain(), range, query: "rate(x)" }.render(&mut out, series).unwrap();
         String::from_utf8(out).unwrap().lines().map(str::to_owned).collect()
     }
 
@@ -309,7 +309,7 @@ mod tests {
     fn one_series_is_a_plot_with_axes() {
         let rising: Vec<(f64, String)> = (0..10).map(|at| (f64::from(at), at.to_string())).collect();
         let rising = Series { metric: BTreeMap::new(), values: rising };
-        let plot = drawn(13, false, (0.0, 9.0), std::slice::from_ref(&rising));
+        let plot = rendered(13, false, (0.0, 9.0), std::slice::from_ref(&rising));
         let expected = [
             "rate(x)",
             "9 +         *",
@@ -328,7 +328,7 @@ mod tests {
             "last 9 at 1970-01-01T00:00:09.000Z",
         ];
         assert_eq!(plot, expected);
-        let plot = drawn(13, true, (0.0, 9.0), &[rising]);
+        let plot = rendered(13, true, (0.0, 9.0), &[rising]);
         assert!(plot[1].starts_with("9 ┤") && plot[10].starts_with("0 ┤⣰"), "{plot:#?}");
         assert!(plot.iter().all(|line| line.chars().count() <= 50));
     }
@@ -336,9 +336,9 @@ mod tests {
     #[test]
     fn non_finite_and_missing_values_leave_a_gap() {
         let values = [(0.0, "5"), (1.0, "5"), (2.0, "NaN"), (3.0, "+Inf"), (8.0, "5"), (9.0, "5")];
-        let plot = drawn(13, false, (0.0, 9.0), &[series(&[], &values)]);
+        let plot = rendered(13, false, (0.0, 9.0), &[series(&[], &values)]);
         assert_eq!(plot[1], "   5 +**      **");
-        let plot = drawn(13, false, (0.0, 9.0), &[series(&[], &[(0.0, "NaN")])]);
+        let plot = rendered(13, false, (0.0, 9.0), &[series(&[], &[(0.0, "NaN")])]);
         assert_eq!(plot, ["rate(x)", "no numbers to draw"]);
     }
 
@@ -354,7 +354,7 @@ mod tests {
             "each line spans its own min to its max",
         ];
         let [one, two] = [one, two];
-        assert_eq!(drawn(60, false, (0.0, 3.0), &[one, two]), expected);
+        assert_eq!(rendered(60, false, (0.0, 3.0), &[one, two]), expected);
     }
 
     #[test]
@@ -369,7 +369,7 @@ mod tests {
             " __     0    0     0",
             "each line spans its own min to its max",
         ];
-        assert_eq!(drawn(24, false, (0.0, 3.0), &[one, two]), expected);
+        assert_eq!(rendered(24, false, (0.0, 3.0), &[one, two]), expected);
     }
 
     #[test]
@@ -377,7 +377,7 @@ mod tests {
         let values: Vec<(f64, String)> =
             (0..1_000).map(|at| (f64::from(at), u8::from(at == 500).to_string())).collect();
         let spiky = || Series { metric: BTreeMap::new(), values: values.clone() };
-        let lines = drawn(60, true, (0.0, 999.0), &[spiky(), spiky()]);
+        let lines = rendered(60, true, (0.0, 999.0), &[spiky(), spiky()]);
         assert_eq!(lines[1].matches('█').count(), 1, "{lines:#?}");
         assert!(lines[1].chars().count() <= 60, "{lines:#?}");
     }

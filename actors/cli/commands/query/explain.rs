@@ -5,14 +5,14 @@ use std::io::{self, Write};
 
 use serde::Deserialize;
 
-use crate::commands::{Paint, counted, human_bytes};
+use crate::commands::{TextStyle, pluralize, human_bytes};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Explained {
+pub(super) struct QueryExplanation {
     query: String,
     requests: Vec<Request>,
-    total: Sum,
+    total: ScanTotals,
     shards: Vec<Shard>,
     time: Times,
 }
@@ -24,11 +24,11 @@ struct Request {
 }
 
 #[derive(Deserialize)]
-struct Sum {
+struct ScanTotals {
     parts: u64,
     considered: Counts,
     skipped: BTreeMap<String, u64>,
-    read: Read,
+    read: ReadCounts,
 }
 
 #[derive(Deserialize)]
@@ -40,7 +40,7 @@ struct Counts {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Read {
+struct ReadCounts {
     blocks: u64,
     batches: u64,
     records: u64,
@@ -54,7 +54,7 @@ struct Shard {
     request: usize,
     replicas: Vec<Replica>,
     #[serde(flatten)]
-    sum: Sum,
+    sum: ScanTotals,
     time: ShardTimes,
 }
 
@@ -94,33 +94,33 @@ fn milliseconds(seconds: f64) -> String {
     format!("{:.1} ms", seconds * 1e3)
 }
 
-impl Sum {
+impl ScanTotals {
     /// Writes the considered, skipped and read counts, each line prefixed with `indent`.
     fn write(&self, out: &mut impl Write, indent: &str) -> io::Result<()> {
         let Counts { segments, blocks, batches } = self.considered;
-        let (segments, blocks) = (counted(segments, "segments"), counted(blocks, "blocks"));
-        writeln!(out, "{indent}considered {segments} with {blocks}, {} in the head", counted(batches, "batches"))?;
+        let (segments, blocks) = (pluralize(segments, "segments"), pluralize(blocks, "blocks"));
+        writeln!(out, "{indent}considered {segments} with {blocks}, {} in the head", pluralize(batches, "batches"))?;
         for kind in ["segments", "blocks", "batches"] {
             for (key, why) in REASONS {
                 if let Some(count) = self.skipped.get(&format!("{kind}{key}")) {
-                    writeln!(out, "{indent}  skipped {} {why}", counted(*count, kind))?;
+                    writeln!(out, "{indent}  skipped {} {why}", pluralize(*count, kind))?;
                 }
             }
         }
-        let Read { blocks, batches, records, bytes, compressed_bytes } = self.read;
-        let (blocks, batches) = (counted(blocks, "blocks"), counted(batches, "batches"));
+        let ReadCounts { blocks, batches, records, bytes, compressed_bytes } = self.read;
+        let (blocks, batches) = (pluralize(blocks, "blocks"), pluralize(batches, "batches"));
         let (bytes, stored) = (human_bytes(bytes), human_bytes(compressed_bytes));
         writeln!(
             out,
             "{indent}read {blocks} ({stored} on disk) and {batches}: {}, {bytes}",
-            counted(records, "records")
+            pluralize(records, "records")
         )
     }
 }
 
-impl Explained {
+impl QueryExplanation {
     /// Writes the explanation as an indented outline. Empty shards are summarized in one line.
-    pub(super) fn write(&self, out: &mut impl Write, paint: Paint) -> io::Result<()> {
+    pub(super) fn write(&self, out: &mut impl Write, paint: TextStyle) -> io::Result<()> {
         writeln!(out, "{}", paint.bold(&self.query))?;
         let Times { queue_seconds, gather_seconds, merge_seconds, total_seconds } = self.time;
         let [total, queue] = [total_seconds, queue_seconds].map(milliseconds);
@@ -132,13 +132,13 @@ impl Explained {
         self.total.write(out, "")?;
         for (number, Request { want, of }) in self.requests.iter().enumerate() {
             let parts = self.shards.iter().filter(|shard| shard.request == number).map(|shard| shard.sum.parts);
-            writeln!(out, "{}", paint.bold(&format!("{want} of {of}: {}", counted(parts.sum(), "parts"))))?;
+            writeln!(out, "{}", paint.bold(&format!("{want} of {of}: {}", pluralize(parts.sum(), "parts"))))?;
             let (idle, busy): (Vec<&Shard>, Vec<&Shard>) =
                 self.shards.iter().filter(|shard| shard.request == number).partition(|shard| shard.is_idle());
             busy.iter().try_for_each(|shard| shard.write(out))?;
             if !idle.is_empty() {
                 let slowest = idle.iter().map(|shard| shard.time.asked_seconds).fold(0.0, f64::max);
-                let shards = counted(idle.len() as u64, "shards");
+                let shards = pluralize(idle.len() as u64, "shards");
                 writeln!(out, "  {shards} with nothing stored, answered within {}", milliseconds(slowest))?;
             }
         }
@@ -159,11 +159,11 @@ impl Shard {
         };
         let replicas: Vec<String> = self.replicas.iter().map(replica).collect();
         let ShardTimes { asked_seconds, view_seconds, wait_seconds, scan_seconds } = self.time;
-        let [asked, view] = [asked_seconds, view_seconds].map(milliseconds);
+        let [request, view] = [asked_seconds, view_seconds].map(milliseconds);
         let [wait, scan] = [wait_seconds, scan_seconds].map(milliseconds);
         let parts = if self.sum.parts > 1 { format!(", {} parts", self.sum.parts) } else { String::new() };
         writeln!(out, "  {}, {}{parts}", self.shard, replicas.join(", "))?;
-        writeln!(out, "    answered in {asked}: view {view}, wait {wait}, scan {scan}")?;
+        writeln!(out, "    answered in {request}: view {view}, wait {wait}, scan {scan}")?;
         self.sum.write(out, "    ")
     }
 }
@@ -197,9 +197,9 @@ mod tests {
             "shards": [shard("shard-3", 2, &skipped), shard("shard-4", 0, &json!({}))],
             "time": { "queueSeconds": 0.0, "gatherSeconds": 0.0001, "mergeSeconds": 0.0002, "totalSeconds": 0.0101 },
         });
-        let explained: Explained = serde_json::from_value(explained).unwrap();
+        let explained: QueryExplanation = serde_json::from_value(explained).unwrap();
         let mut out = Vec::new();
-        explained.write(&mut out, Paint::plain()).unwrap();
+        explained.write(&mut out, TextStyle::plain()).unwrap();
         let expected = "\
 {a=\"b\"}
 answered in 10.1 ms after 0.0 ms in the queue; 0.1 ms to gather, 0.2 ms to merge the parts

@@ -1,6 +1,6 @@
 //! `millpond query`: runs a LogQL query and prints the result as lines, a table, a chart or JSON.
 
-mod answer;
+mod response;
 mod chart;
 mod explain;
 mod numbers;
@@ -11,14 +11,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use clap::{Args as ClapArgs, ValueEnum};
-use millpond_actors::moment;
+use millpond_actors::timestamp;
 
 use super::range::RangeArgs;
 use super::screen::Screen;
-use super::table::{Side, Table};
+use super::table::{ColumnAlignment, Table};
 use super::{RecordsArgs, search};
-pub(crate) use answer::Stream;
-use answer::{Data, Envelope, Series};
+pub(crate) use response::Stream;
+use response::{Data, Envelope, Series};
 use chart::Canvas;
 
 /// Run a LogQL query
@@ -54,14 +54,14 @@ pub(crate) struct Args {
     #[arg(long, value_enum, default_value_t = Direction::Backward)]
     direction: Direction,
     /// Interval between the points of a metric query
-    #[arg(long, value_name = "DURATION", value_parser = moment::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = timestamp::parse_duration)]
     step: Option<Duration>,
     /// Evaluate a metric query at a single time, given by --to
     #[arg(long)]
     instant: bool,
     /// Output format
     #[arg(long, short, value_enum, conflicts_with_all = ["json", "raw"])]
-    output: Option<Output>,
+    output: Option<OutputFormat>,
     /// Shorthand for --output json
     #[arg(long, conflicts_with = "raw")]
     json: bool,
@@ -93,7 +93,7 @@ enum Direction {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Output {
+enum OutputFormat {
     /// One line per record or sample
     Lines,
     /// The node's JSON response
@@ -105,18 +105,18 @@ enum Output {
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    search::code(answered(&args).await, args.fail_empty)
+    search::exit_code(query_and_print(&args).await, args.fail_empty)
 }
 
 /// Runs the query and prints the result. Returns true if anything was found.
-async fn answered(args: &Args) -> Result<bool> {
+async fn query_and_print(args: &Args) -> Result<bool> {
     let (from, to) = args.range.bounds().unwrap_or_else(|error| error.exit());
-    let body = ask(args, from, to).await?;
+    let body = send_query(args, from, to).await?;
     let screen = Screen::stdout();
     let envelope: Result<Envelope, _> = serde_json::from_slice(&body);
     let mut text = Vec::new();
     let found;
-    if args.json || args.output == Some(Output::Json) {
+    if args.json || args.output == Some(OutputFormat::Json) {
         text.extend_from_slice(&body);
         writeln!(text)?;
         found = envelope.is_ok_and(|envelope| !envelope.data.is_empty());
@@ -125,7 +125,7 @@ async fn answered(args: &Args) -> Result<bool> {
         found = !data.is_empty();
         let seconds = |nanoseconds: i64| nanoseconds as f64 / 1e9;
         if args.explain {
-            let explained = answer::explained(&body)?;
+            let explained = response::decode_explain(&body)?;
             explained.write(&mut text, screen.paint)?;
         } else {
             write(&mut text, args, &screen, (seconds(from), seconds(to)), data)?;
@@ -135,13 +135,13 @@ async fn answered(args: &Args) -> Result<bool> {
         }
     }
     if !found && !args.explain {
-        screen.say_nothing_found();
+        screen.report_empty_result();
     }
     screen.show(&text, !args.no_pager)?;
     Ok(found)
 }
 
-async fn ask(args: &Args, from: i64, to: i64) -> Result<bytes::Bytes> {
+async fn send_query(args: &Args, from: i64, to: i64) -> Result<bytes::Bytes> {
     let (from, to, limit) = (from.to_string(), to.to_string(), args.limit.to_string());
     let direction = if args.direction == Direction::Backward { "backward" } else { "forward" };
     let step = args.step.map(|step| format!("{}ns", step.as_nanos()));
@@ -152,12 +152,12 @@ async fn ask(args: &Args, from: i64, to: i64) -> Result<bytes::Bytes> {
         pairs.extend([("start", from.as_str()), ("end", to.as_str())]);
         pairs.extend(step.as_ref().map(|step| ("step", step.as_str())));
     }
-    for (asked, name) in [(args.partial, "partial"), (args.explain, "explain")] {
-        if asked {
+    for (enabled, name) in [(args.partial, "partial"), (args.explain, "explain")] {
+        if enabled {
             pairs.push((name, "true"));
         }
     }
-    search::ask(&args.nodes.chosen(), if args.instant { "query" } else { "query_range" }, &pairs, Some(&args.query))
+    search::query_api(&args.nodes.nodes_with_tenant(), if args.instant { "query" } else { "query_range" }, &pairs, Some(&args.query))
         .await
 }
 
@@ -169,40 +169,40 @@ fn write(out: &mut Vec<u8>, args: &Args, screen: &Screen, range: (f64, f64), dat
         Data::Vector(samples) => samples.into_iter().map(Series::from).collect(),
         Data::Scalar(value) => vec![Series { metric: Default::default(), values: vec![value] }],
     };
-    let drawn = if over_time && screen.width().is_some() && !args.raw { Output::Chart } else { Output::Table };
-    match args.output.unwrap_or(drawn) {
-        Output::Chart if !over_time => bail!("a chart requires a range query: omit --instant"),
-        Output::Chart => {
-            let (width, Screen { unicode, paint, .. }) = (screen.canvas(), *screen);
-            Canvas { width, unicode, paint, range, query: &args.query }.draw(out, &series)?;
+    let default_output = if over_time && screen.width().is_some() && !args.raw { OutputFormat::Chart } else { OutputFormat::Table };
+    match args.output.unwrap_or(default_output) {
+        OutputFormat::Chart if !over_time => bail!("a chart requires a range query: omit --instant"),
+        OutputFormat::Chart => {
+            let (width, Screen { unicode, paint, .. }) = (screen.chart_width(), *screen);
+            Canvas { width, unicode, paint, range, query: &args.query }.render(out, &series)?;
         }
-        Output::Lines => {
+        OutputFormat::Lines => {
             let names: Vec<String> = series.iter().map(Series::name).collect();
             for (name, (at, value)) in numbers::samples(&series, &names) {
-                writeln!(out, "{} {} {value}", screen.paint.dim(&answer::time(*at)), screen.paint.dim(name))?;
+                writeln!(out, "{} {} {value}", screen.paint.dim(&response::time(*at)), screen.paint.dim(name))?;
             }
         }
-        Output::Table | Output::Json => numbers::write(out, &series, screen.width(), screen.paint)?,
+        OutputFormat::Table | OutputFormat::Json => numbers::write(out, &series, screen.width(), screen.paint)?,
     }
     Ok(())
 }
 
 fn write_records(out: &mut Vec<u8>, args: &Args, screen: &Screen, streams: &[Stream]) -> Result<()> {
-    let records = answer::records(streams, args.direction);
-    match args.output.unwrap_or(Output::Lines) {
-        Output::Chart => {
+    let records = response::records(streams, args.direction);
+    match args.output.unwrap_or(OutputFormat::Lines) {
+        OutputFormat::Chart => {
             bail!(
                 "a chart requires a metric query, but this query returns records: count them, for example with rate({{..}}[1m])"
             )
         }
-        Output::Table => {
-            let mut table = Table::new(["time", "stream", "line"].map(|title| (title.to_owned(), Side::Left)));
+        OutputFormat::Table => {
+            let mut table = Table::new(["time", "stream", "line"].map(|title| (title.to_owned(), ColumnAlignment::Left)));
             for record in records {
                 table.push_level([record.time(), record.labels(), record.line().to_owned()], record.level());
             }
             table.write(out, screen.paint)?;
         }
-        Output::Lines | Output::Json => {
+        OutputFormat::Lines | OutputFormat::Json => {
             for record in records {
                 record.write(out, screen.paint, args.raw)?;
             }

@@ -6,17 +6,17 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use super::answer::{Series, time};
-use crate::commands::Paint;
-use crate::commands::table::{Side, Table};
+use super::response::{Series, time};
+use crate::commands::TextStyle;
+use crate::commands::table::{ColumnAlignment, Table};
 
 /// Maximum number of series that get their own columns.
 const COLUMNS_MAX: usize = 8;
 /// Placeholder for a missing sample.
-const NOTHING: &str = "-";
+const MISSING_SAMPLE: &str = "-";
 
 /// Writes the samples in the first layout that fits `width`, if a width is given.
-pub(super) fn write(out: &mut impl Write, series: &[Series], width: Option<usize>, paint: Paint) -> io::Result<()> {
+pub(super) fn write(out: &mut impl Write, series: &[Series], width: Option<usize>, paint: TextStyle) -> io::Result<()> {
     let names: Vec<String> = series.iter().map(Series::name).collect();
     let fits = |table: &Table| width.is_none_or(|width| table.width() <= width);
     if (1..=COLUMNS_MAX).contains(&series.len()) && series.iter().any(|series| series.values.len() > 1) {
@@ -29,14 +29,14 @@ pub(super) fn write(out: &mut impl Write, series: &[Series], width: Option<usize
     if fits(&table) { table.write(out, paint) } else { stacked(out, &samples(series, &names), paint) }
 }
 
-fn stacked(out: &mut impl Write, samples: &[(&str, &(f64, String))], paint: Paint) -> io::Result<()> {
+fn stacked(out: &mut impl Write, samples: &[(&str, &(f64, String))], paint: TextStyle) -> io::Result<()> {
     let width = samples.iter().map(|(_, (_, value))| value.len()).max().unwrap_or(0);
     for of_one_time in samples.chunk_by(|(_, one), (_, other)| key(one.0) == key(other.0)) {
         for (number, (name, (seconds, value))) in of_one_time.iter().enumerate() {
             if number == 0 {
                 writeln!(out, "{}", paint.dim(&time(*seconds)))?;
             }
-            writeln!(out, "  {value:>width$}  {}", paint.safe(name))?;
+            writeln!(out, "  {value:>width$}  {}", paint.sanitize(name))?;
         }
     }
     Ok(())
@@ -54,10 +54,10 @@ fn wide(series: &[Series], names: &[String]) -> Table {
             rows.entry(key(*seconds)).or_insert_with(|| vec![None; names.len()])[at] = Some(value);
         }
     }
-    let columns = names.iter().map(|name| (name.clone(), Side::Right));
-    let mut table = Table::new([("time".to_owned(), Side::Left)].into_iter().chain(columns));
+    let columns = names.iter().map(|name| (name.clone(), ColumnAlignment::Right));
+    let mut table = Table::new([("time".to_owned(), ColumnAlignment::Left)].into_iter().chain(columns));
     for (milliseconds, values) in rows {
-        let cells = values.into_iter().map(|value| value.unwrap_or(NOTHING).to_owned());
+        let cells = values.into_iter().map(|value| value.unwrap_or(MISSING_SAMPLE).to_owned());
         table.push([time(milliseconds as f64 / 1e3)].into_iter().chain(cells));
     }
     table
@@ -65,9 +65,9 @@ fn wide(series: &[Series], names: &[String]) -> Table {
 
 fn long(series: &[Series], names: &[String]) -> Table {
     let mut table = Table::new([
-        ("time".to_owned(), Side::Left),
-        ("series".to_owned(), Side::Left),
-        ("value".to_owned(), Side::Right),
+        ("time".to_owned(), ColumnAlignment::Left),
+        ("series".to_owned(), ColumnAlignment::Left),
+        ("value".to_owned(), ColumnAlignment::Right),
     ]);
     for (name, (seconds, value)) in samples(series, names) {
         table.push([time(*seconds), name.to_owned(), value.clone()]);
@@ -94,7 +94,7 @@ mod tests {
 
     fn shown(series: &[Series], width: Option<usize>) -> Vec<String> {
         let mut out = Vec::new();
-        write(&mut out, series, width, Paint::plain()).unwrap();
+        write(&mut out, series, width, TextStyle::plain()).unwrap();
         String::from_utf8(out).unwrap().lines().map(str::to_owned).collect()
     }
 

@@ -1,17 +1,17 @@
 //! Restores tenant limits and tokens, and reports what was skipped.
 
 use anyhow::{Context as _, Result, ensure};
-use millpond::backup::{AccessEntry, LimitsPlan, Manifest, TokenEntry};
+use millpond::backup::{AccessEntry, LimitsPlan, BackupManifest, TokenEntry};
 use millpond::limits;
-use millpond_api::restore::{RestoredToken, Step};
+use millpond_api::restore::{RestoredToken, RestoreStep};
 
-use super::Target;
-use crate::commands::{NodesArgs, ask, counted};
+use super::RestoreTarget;
+use crate::commands::{NodesArgs, fetch_json, pluralize};
 
-const OLDER: &str = "the cluster runs an older version that cannot restore tokens and limits: upgrade it first";
+const UNSUPPORTED_VERSION: &str = "the cluster runs an older version that cannot restore tokens and limits: upgrade it first";
 
 /// Returns the warning for a backup from a version that saved neither tokens nor limits.
-pub(super) fn not_saved(manifest: &Manifest) -> String {
+pub(super) fn not_saved_warning(manifest: &BackupManifest) -> String {
     format!(
         "backup {} was created by millpond {}, which did not save tokens or tenant limits. If the cluster had any, recreate them \
          with `millpond token create` and `millpond tenant set`. Until then, records that a tenant's retention used to hide are \
@@ -21,11 +21,11 @@ pub(super) fn not_saved(manifest: &Manifest) -> String {
 }
 
 /// Returns the notice for a restore without `--tokens`.
-pub(super) fn left_out(tokens: &[TokenEntry]) -> String {
+pub(super) fn skipped_tokens_notice(tokens: &[TokenEntry]) -> String {
     format!(
         "skipped {} ({}), because they may have been revoked after the backup. Create new tokens, or run this command again with \
          --tokens",
-        counted(tokens.len() as u64, "tokens"),
+        pluralize(tokens.len() as u64, "tokens"),
         names(tokens.iter().map(|entry| &entry.token.name))
     )
 }
@@ -40,7 +40,7 @@ pub(super) async fn plan(nodes: &NodesArgs, saved: &AccessEntry, other_retention
     if saved.tenants.is_empty() {
         return Ok(LimitsPlan::default());
     }
-    let plan = saved.plan_limits(&ask(nodes, "/api/v1/tenants").await?);
+    let plan = saved.plan_limits(&fetch_json(nodes, "/api/v1/tenants").await?);
     ensure!(
         other_retention || plan.other_retention.is_empty(),
         "these tenants have a different retention in this cluster than in the backup: {}. Run `millpond tenant clear` for each to \
@@ -50,14 +50,14 @@ pub(super) async fn plan(nodes: &NodesArgs, saved: &AccessEntry, other_retention
     Ok(plan)
 }
 
-pub(super) async fn restore_limits(target: &Target, plan: LimitsPlan) -> Result<()> {
+pub(super) async fn restore_limits(target: &RestoreTarget, plan: LimitsPlan) -> Result<()> {
     let set: Vec<_> = plan.set.clone().into_iter().collect();
     for batch in set.chunks(limits::RESTORE_ACCESS_BATCH) {
-        let done = target.step(Step::Limits(batch.iter().cloned().collect())).await;
-        done.context("restoring tenant limits")?.context(OLDER)?;
+        let done = target.step(RestoreStep::Limits(batch.iter().cloned().collect())).await;
+        done.context("restoring tenant limits")?.context(UNSUPPORTED_VERSION)?;
     }
     if !set.is_empty() {
-        say!("restored the limits of {}: {}", counted(set.len() as u64, "tenants"), names(plan.set.keys()))?;
+        say!("restored the limits of {}: {}", pluralize(set.len() as u64, "tenants"), names(plan.set.keys()))?;
     }
     if !plan.kept.is_empty() {
         say!("kept this cluster's existing limits for these tenants: {}", names(&plan.kept))?;
@@ -65,12 +65,12 @@ pub(super) async fn restore_limits(target: &Target, plan: LimitsPlan) -> Result<
     Ok(())
 }
 
-pub(super) async fn restore_tokens(target: &Target, tokens: &[TokenEntry]) -> Result<()> {
+pub(super) async fn restore_tokens(target: &RestoreTarget, tokens: &[TokenEntry]) -> Result<()> {
     let mut restored = Vec::new();
     for batch in tokens.chunks(limits::RESTORE_ACCESS_BATCH) {
         let restored_token = |entry: &TokenEntry| RestoredToken { sha256: entry.sha256, token: entry.token.clone() };
-        let step = Step::Tokens(batch.iter().map(restored_token).collect());
-        let report = target.step(step).await.context("restoring tokens")?.context(OLDER)?;
+        let step = RestoreStep::Tokens(batch.iter().map(restored_token).collect());
+        let report = target.step(step).await.context("restoring tokens")?.context(UNSUPPORTED_VERSION)?;
         for name in batch.iter().map(|entry| &entry.token.name) {
             match report.refused.get(name) {
                 Some(why) => say!("skipped token {}: {}", names([name]), why.escape_debug())?,
@@ -79,7 +79,7 @@ pub(super) async fn restore_tokens(target: &Target, tokens: &[TokenEntry]) -> Re
         }
     }
     if !restored.is_empty() {
-        let count = counted(restored.len() as u64, "tokens");
+        let count = pluralize(restored.len() as u64, "tokens");
         say!("restored {count}: {}. If any of them were revoked after the backup, revoke them again", names(restored))?;
     }
     Ok(())

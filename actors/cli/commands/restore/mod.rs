@@ -20,27 +20,27 @@ use clap::Args as ClapArgs;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use hyper::{Method, StatusCode};
 use millpond::access::AUDIT_TENANT;
-use millpond::backup::replay::{Replay, Request};
+use millpond::backup::replay::{Replay, RestoreRequest};
 use millpond::backup::{
-    LimitsPlan, Manifest, RestoreProgress, RetentionEntry, RuleEntry, SegmentEntry, SegmentImage, ShardEntry,
+    LimitsPlan, BackupManifest, RestoreProgress, RetentionEntry, RuleEntry, SegmentEntry, SegmentImage, ShardEntry,
 };
-use millpond::block::l0::Encoder;
+use millpond::block::l0::BatchEncoder;
 use millpond::config::StoreUrl;
 use millpond::id::{ClusterId, ShardId};
 use millpond::limits;
-use millpond_actors::backup::store::Store;
-use millpond_actors::moment;
+use millpond_actors::backup::store::BackupStore;
+use millpond_actors::timestamp;
 use millpond_actors::testbed::observe::{self, ShardView};
 use millpond_api::backup::{BackupReport, RetentionReport, RetentionRuleReport};
-use millpond_api::restore::{STEPS, Step, StepReport, StepRequest};
-use millpond_client::http::{Answer, Client, Outcome};
+use millpond_api::restore::{RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest};
+use millpond_client::http::{HttpResponse, Client, PushOutcome};
 use serde::Deserialize;
 
-use super::backup::{Progress, chosen, store_argument};
-use super::{CredentialsArgs, NodesArgs, ask, counted, human_bytes, node_argument, now};
+use super::backup::{ProgressReporter, select_manifest, store_argument};
+use super::{CredentialsArgs, NodesArgs, fetch_json, pluralize, human_bytes, node_argument, now};
 
 /// Timeout for one attempt. A node responds with 504 before it expires.
-const ATTEMPT: Duration = Duration::from_secs(15);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Initial and maximum retry delay.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 /// Page size for checking that the cluster is empty. Small, because records can be large.
@@ -86,8 +86,8 @@ pub(crate) struct Args {
     #[arg(long)]
     tokens: bool,
     /// How long to retry a request before the restore fails
-    #[arg(long, value_name = "DURATION", default_value = "120s", value_parser = moment::parse_duration)]
-    patience: Duration,
+    #[arg(long, value_name = "DURATION", default_value = "120s", value_parser = timestamp::parse_duration)]
+    timeout: Duration,
 }
 
 /// The target cluster.
@@ -101,44 +101,44 @@ struct ToArgs {
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    let store = Store::open(&args.from)?;
-    let manifest = chosen(&store, &args.from, args.backup).await?;
+    let store = BackupStore::open(&args.from)?;
+    let manifest = select_manifest(&store, &args.from, args.backup).await?;
     let nodes = NodesArgs::new(args.nodes.nodes, args.nodes.credentials);
-    let client = nodes.client(ATTEMPT)?;
-    let report: BackupReport = ask(&nodes, "/api/v1/backup").await?;
+    let client = nodes.client(ATTEMPT_TIMEOUT)?;
+    let report: BackupReport = fetch_json(&nodes, "/api/v1/backup").await?;
     let cluster = report.cluster.context("the cluster has not formed yet")?;
     let cluster = ClusterId(u128::from_str_radix(&cluster, 16).context("unexpected response")?);
     let saved = store.access(&manifest.id).await?;
-    let noted = store.progress(&manifest.id, cluster).await?;
+    let saved_progress = store.progress(&manifest.id, cluster).await?;
     if !args.other_retention {
-        same_retention(manifest.retention.as_ref(), report.retention.map(retention_entry).as_ref())?;
+        check_same_retention(manifest.retention.as_ref(), report.retention.map(retention_entry).as_ref())?;
     }
-    match &noted {
-        Some(noted) if noted.finished => {}
-        Some(noted) if !noted.is_fresh(now()) => bail!(
+    match &saved_progress {
+        Some(saved_progress) if saved_progress.finished => {}
+        Some(saved_progress) if !saved_progress.is_fresh(now()) => bail!(
             "this restore stopped at {}, too long ago to resume: the cluster can no longer deduplicate what it already stored. \
              Restore into a new cluster",
-            moment::format(noted.updated)
+            timestamp::format(saved_progress.updated)
         ),
         Some(_) => eprintln!("resuming an earlier restore"),
-        None => refuse_records(&client, &nodes.urls()).await?,
+        None => check_cluster_empty(&client, &nodes.urls()).await?,
     }
-    let mut progress = noted.unwrap_or_else(|| RestoreProgress::new(&manifest.id, cluster, now()));
-    let target = Target { client, nodes: nodes.urls(), patience: args.patience, backup: manifest.id.clone() };
+    let mut progress = saved_progress.unwrap_or_else(|| RestoreProgress::new(&manifest.id, cluster, now()));
+    let target = RestoreTarget { client, nodes: nodes.urls(), retry_timeout: args.timeout, backup: manifest.id.clone() };
     let limits = match &saved {
         Some(saved) if !progress.limits => access::plan(&nodes, saved, args.other_retention).await?,
         Some(_) => LimitsPlan::default(),
         None => {
-            say!("{}", access::not_saved(&manifest))?;
+            say!("{}", access::not_saved_warning(&manifest))?;
             LimitsPlan::default()
         }
     };
     if !progress.finished {
-        target.audit(Step::Begin).await?;
+        target.audit(RestoreStep::Begin).await?;
     }
     access::restore_limits(&target, limits).await?;
     progress.limits = true;
-    store.note(&progress).await?;
+    store.save_progress(&progress).await?;
     if progress.finished {
         let has_tokens_left = !progress.tokens && saved.as_ref().is_some_and(|saved| !saved.tokens.is_empty());
         let rest = if has_tokens_left { "only its tokens remain" } else { "there is nothing to do" };
@@ -151,29 +151,29 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         say!("its tokens were already restored")?;
     } else if args.tokens {
         access::restore_tokens(&target, &saved.tokens).await?;
-        store.note(&RestoreProgress { tokens: true, ..progress }).await?;
+        store.save_progress(&RestoreProgress { tokens: true, ..progress }).await?;
     } else {
-        say!("{}", access::left_out(&saved.tokens))?;
+        say!("{}", access::skipped_tokens_notice(&saved.tokens))?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Sends the records that `progress` does not list as stored. Returns the progress, marked as finished.
 async fn restore_records(
-    store: &Store,
-    target: &Target,
-    manifest: &Manifest,
+    store: &BackupStore,
+    target: &RestoreTarget,
+    manifest: &BackupManifest,
     progress: RestoreProgress,
 ) -> Result<RestoreProgress> {
     let (all, began) = (manifest.bytes(), Instant::now());
-    let bar = Progress::new(&format!("restore {}", manifest.id));
-    let state = Mutex::new(State { progress, noted: began, bar, bytes: 0, records: 0 });
+    let bar = ProgressReporter::new(&format!("restore {}", manifest.id));
+    let state = Mutex::new(State { progress, last_saved: began, bar, bytes: 0, records: 0 });
     let restore = Restore { store, target, state, all };
     let outcome = restore.everything(manifest).await;
     let state = restore.state.into_inner().unwrap_or_else(PoisonError::into_inner);
     state.bar.end();
     outcome?;
-    let (records, took) = (counted(state.records, "records"), began.elapsed().as_secs_f64());
+    let (records, took) = (pluralize(state.records, "records"), began.elapsed().as_secs_f64());
     say!("restored backup {}: {records} ({}) sent in {took:.1} s", manifest.id, human_bytes(all))?;
     Ok(state.progress)
 }
@@ -184,23 +184,23 @@ fn retention_entry(RetentionReport { age, bytes, rules }: RetentionReport) -> Re
 }
 
 /// Fails if both clusters report their retention settings and they differ.
-fn same_retention(there: Option<&RetentionEntry>, here: Option<&RetentionEntry>) -> Result<()> {
-    let (Some(there), Some(here)) = (there, here) else { return Ok(()) };
-    if there == here {
+fn check_same_retention(in_backup: Option<&RetentionEntry>, in_cluster: Option<&RetentionEntry>) -> Result<()> {
+    let (Some(in_backup), Some(in_cluster)) = (in_backup, in_cluster) else { return Ok(()) };
+    if in_backup == in_cluster {
         return Ok(());
     }
     bail!(
         "the retention settings of this cluster differ from those in the backup, so restoring could expose hidden records, or hide \
          or delete visible ones:\n  backup:  {}\n  cluster: {}\nSet the following in the cluster file of every node and restart the \
          nodes, or continue with --other-retention:\n\n{}",
-        kept(there),
-        kept(here),
-        table(there)?
+        describe_retention(in_backup),
+        describe_retention(in_cluster),
+        table(in_backup)?
     )
 }
 
 /// Describes retention settings in one line.
-fn kept(RetentionEntry { age, bytes, rules }: &RetentionEntry) -> String {
+fn describe_retention(RetentionEntry { age, bytes, rules }: &RetentionEntry) -> String {
     let rule = |RuleEntry { selector, age, tenant }: &RuleEntry| {
         let tenant = tenant.as_ref().map_or_else(String::new, |tenant| format!(" of {tenant}"));
         format!("{selector}{tenant} shown for {age}")
@@ -218,7 +218,7 @@ fn table(retention: &RetentionEntry) -> Result<String> {
 }
 
 /// Fails unless the leader of every shard reports it empty. Ignores audit records, which a secured cluster writes on its own.
-async fn refuse_records(client: &Client, nodes: &[String]) -> Result<()> {
+async fn check_cluster_empty(client: &Client, nodes: &[String]) -> Result<()> {
     #[derive(Deserialize)]
     struct Page {
         next: u64,
@@ -253,30 +253,30 @@ async fn refuse_records(client: &Client, nodes: &[String]) -> Result<()> {
 }
 
 /// The cluster that a backup is restored into.
-struct Target {
+struct RestoreTarget {
     client: Client,
     nodes: Vec<String>,
-    patience: Duration,
+    retry_timeout: Duration,
     backup: String,
 }
 
-impl Target {
+impl RestoreTarget {
     /// Sends a request to each node in rotation until one applies or rejects it.
-    async fn send(&self, path: &str, headers: &[(&str, &str)], body: Bytes) -> Result<Answer> {
+    async fn send(&self, path: &str, headers: &[(&str, &str)], body: Bytes) -> Result<HttpResponse> {
         let (began, mut backoff) = (Instant::now(), BACKOFF.0);
         for node in self.nodes.iter().cycle() {
             let answer = self.client.request(Method::POST, &format!("{node}{path}"), headers, body.clone()).await;
             let received = answer.as_ref().ok().cloned();
-            match Outcome::of(answer) {
-                Outcome::Stored { .. } => return received.context("no response"),
-                Outcome::Refused { text, .. } => return received.context(text),
-                Outcome::Again { reason, .. } if began.elapsed() >= self.patience => {
+            match PushOutcome::classify(answer) {
+                PushOutcome::Stored { .. } => return received.context("no response"),
+                PushOutcome::Refused { text, .. } => return received.context(text),
+                PushOutcome::Retry { reason, .. } if began.elapsed() >= self.retry_timeout => {
                     bail!(
                         "not acknowledged within {:?}; run the same command again to resume. Last error: {reason}",
-                        self.patience
+                        self.retry_timeout
                     );
                 }
-                Outcome::Again { .. } => {
+                PushOutcome::Retry { .. } => {
                     tokio::time::sleep(backoff).await;
                     backoff = (backoff * 2).min(BACKOFF.1);
                 }
@@ -286,7 +286,7 @@ impl Target {
     }
 
     /// Stores a request's records on a majority of replicas.
-    async fn store(&self, request: Request) -> Result<()> {
+    async fn store(&self, request: RestoreRequest) -> Result<()> {
         let (key, path) = (request.key.to_string(), "/api/v1/restore");
         let headers = [("content-type", "application/octet-stream"), ("idempotency-key", key.as_str())];
         let answer = self.send(path, &headers, request.body).await?;
@@ -294,27 +294,27 @@ impl Target {
     }
 
     /// Runs a restore step on the cluster. Returns `None` if its version does not support steps.
-    async fn step(&self, step: Step) -> Result<Option<StepReport>> {
-        let body = serde_json::to_vec(&StepRequest { backup: self.backup.clone(), step })?;
-        let answer = self.send(STEPS, &[("content-type", "application/json")], body.into()).await?;
+    async fn step(&self, step: RestoreStep) -> Result<Option<RestoreStepReport>> {
+        let body = serde_json::to_vec(&RestoreStepRequest { backup: self.backup.clone(), step })?;
+        let answer = self.send(RESTORE_STEPS_PATH, &[("content-type", "application/json")], body.into()).await?;
         if answer.status == StatusCode::NOT_FOUND {
             return Ok(None);
         }
         if !answer.status.is_success() {
-            return Err(refusal(STEPS, answer.status, &answer.text()));
+            return Err(refusal(RESTORE_STEPS_PATH, answer.status, &answer.text()));
         }
         serde_json::from_slice(&answer.body).context("unexpected response")
     }
 
     /// Records a step in the cluster's audit log.
-    async fn audit(&self, step: Step) -> Result<()> {
+    async fn audit(&self, step: RestoreStep) -> Result<()> {
         self.step(step).await.map(drop)
     }
 }
 
 struct Restore<'a> {
-    store: &'a Store,
-    target: &'a Target,
+    store: &'a BackupStore,
+    target: &'a RestoreTarget,
     state: Mutex<State>,
     /// Total bytes of all segments.
     all: u64,
@@ -322,23 +322,23 @@ struct Restore<'a> {
 
 struct State {
     progress: RestoreProgress,
-    noted: Instant,
-    bar: Progress,
+    last_saved: Instant,
+    bar: ProgressReporter,
     bytes: u64,
     records: u64,
 }
 
 impl Restore<'_> {
-    async fn everything(&self, manifest: &Manifest) -> Result<()> {
+    async fn everything(&self, manifest: &BackupManifest) -> Result<()> {
         let shards = stream::iter(&manifest.shards).map(|shard| self.shard(shard));
         let shards: Vec<()> = shards.buffer_unordered(limits::RESTORE_SHARDS_AT_ONCE).try_collect().await?;
         drop(shards);
-        self.target.audit(Step::End { records: manifest.records() }).await?;
+        self.target.audit(RestoreStep::End { records: manifest.records() }).await?;
         let progress = self.change(|state| {
             (state.progress.finished, state.progress.updated) = (true, now());
             state.progress.clone()
         });
-        Ok(self.store.note(&progress).await?)
+        Ok(self.store.save_progress(&progress).await?)
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
@@ -349,22 +349,22 @@ impl Restore<'_> {
         let done = self.change(|state| state.progress.done.get(&shard.shard).copied().unwrap_or(0));
         for (number, entry) in shard.segments.iter().enumerate() {
             if number >= done {
-                let place = || format!("shard {}, offsets {} to {}", shard.shard, entry.from, entry.to);
-                self.segment(ShardId(shard.shard), *entry).await.with_context(place)?;
+                let location = || format!("shard {}, offsets {} to {}", shard.shard, entry.from, entry.to);
+                self.segment(ShardId(shard.shard), *entry).await.with_context(location)?;
             }
             let note = self.change(|state| {
                 state.bytes += entry.bytes;
                 let held = state.progress.done.entry(shard.shard).or_default();
                 *held = (*held).max(number + 1);
                 state.bar.show(state.bytes, self.all, &format!("{} records", state.records));
-                let due = state.noted.elapsed() >= limits::RESTORE_NOTE_EVERY;
+                let due = state.last_saved.elapsed() >= limits::RESTORE_PROGRESS_INTERVAL;
                 due.then(|| {
-                    (state.noted, state.progress.updated) = (Instant::now(), now());
+                    (state.last_saved, state.progress.updated) = (Instant::now(), now());
                     state.progress.clone()
                 })
             });
             if let Some(progress) = note {
-                self.store.note(&progress).await?;
+                self.store.save_progress(&progress).await?;
             }
         }
         Ok(())
@@ -376,7 +376,7 @@ impl Restore<'_> {
         let backup = self.target.backup.clone();
         let encoding = tokio::task::spawn_blocking(move || {
             let rows = SegmentImage::open(shard, &entry, bytes)?.rows()?;
-            let (mut replay, mut encoder) = (Replay::new(&backup, shard, &entry, rows), Encoder::new());
+            let (mut replay, mut encoder) = (Replay::new(&backup, shard, &entry, rows), BatchEncoder::new());
             while let Some(request) = replay.next(&mut encoder) {
                 if sender.blocking_send(request).is_err() {
                     break;
@@ -408,21 +408,21 @@ mod tests {
             age: "1d".to_owned(),
             tenant: tenant.map(str::to_owned),
         };
-        let there = RetentionEntry {
+        let in_backup = RetentionEntry {
             age: Some("30d".to_owned()),
             bytes: Some("500 GiB".to_owned()),
             rules: vec![rule(None), rule(Some("acme"))],
         };
-        assert!(same_retention(Some(&there), Some(&there.clone())).is_ok());
-        assert!(same_retention(Some(&there), None).is_ok() && same_retention(None, Some(&there)).is_ok());
-        let said = same_retention(Some(&there), Some(&RetentionEntry::default())).unwrap_err().to_string();
-        assert!(said.contains("  cluster: kept forever\n"), "{said}");
+        assert!(check_same_retention(Some(&in_backup), Some(&in_backup.clone())).is_ok());
+        assert!(check_same_retention(Some(&in_backup), None).is_ok() && check_same_retention(None, Some(&in_backup)).is_ok());
+        let message = check_same_retention(Some(&in_backup), Some(&RetentionEntry::default())).unwrap_err().to_string();
+        assert!(message.contains("  cluster: kept forever\n"), "{message}");
         let shown = "kept for 30d, at most 500 GiB, {app=\"debug\"} shown for 1d, {app=\"debug\"} of acme shown for 1d";
-        assert!(said.contains(shown), "{said}");
-        let (_, table) = said.split_once("\n\n").unwrap();
+        assert!(message.contains(shown), "{message}");
+        let (_, table) = message.split_once("\n\n").unwrap();
         let read: toml::Table = table.parse().unwrap();
         assert_eq!(read["retention"]["rules"].as_array().unwrap().len(), 2, "{table}");
-        let said = same_retention(Some(&RetentionEntry::default()), Some(&there)).unwrap_err().to_string();
-        assert!(said.ends_with("# without [retention]"), "{said}");
+        let message = check_same_retention(Some(&RetentionEntry::default()), Some(&in_backup)).unwrap_err().to_string();
+        assert!(message.ends_with("# without [retention]"), "{message}");
     }
 }

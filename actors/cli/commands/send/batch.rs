@@ -7,22 +7,22 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use millpond::normalize::Normalizer;
-use millpond::reader::{Entry, Reader};
-use millpond::time::Time;
+use millpond::reader::{ReadRecord, LogReader};
+use millpond::time::ParsedTime;
 use millpond_client::http::{self, StreamBody};
 use millpond_client::input::Line;
 use tokio::sync::mpsc;
 
-use super::dates::Dates;
-use super::key::{Inputs, Keys};
-use super::place::Place;
-use super::reading::Reading;
+use super::dates::DateOrderDetector;
+use super::key::{InputRegistry, IdempotencyKeys};
+use super::checkpoint::CheckpointFile;
+use super::reading::ParseArgs;
 use crate::commands::{now, selector};
 
 /// Maximum time that a line waits for its batch to fill.
 pub(super) const LINGER: Duration = Duration::from_millis(500);
 /// Maximum number of problems per file to report individually.
-const REFUSED_NAMED_MAX: usize = 5;
+const PROBLEMS_LISTED_MAX: usize = 5;
 
 const INVALID_TIME: &str = "an invalid timestamp or a two-digit year: such records get the current time. If the timestamp has no zone and appears to be in the \
  future, set the zone with --timezone";
@@ -39,22 +39,22 @@ pub(super) struct Batch {
     pub(super) line_bytes: usize,
     pub(super) read_bytes: u64,
     /// The checkpoint to save once the batch is stored.
-    pub(super) reached: Option<Reached>,
+    pub(super) checkpoint: Option<PendingCheckpoint>,
 }
 
 /// A checkpoint waiting to be saved.
-pub(super) struct Reached {
-    pub(super) place: Arc<Place>,
+pub(super) struct PendingCheckpoint {
+    pub(super) file: Arc<CheckpointFile>,
     pub(super) state: Vec<u8>,
 }
 
 /// A message from a reader thread to the sender.
-pub(super) enum News {
+pub(super) enum ReaderEvent {
     Batch(Batch),
     /// A warning that does not fail the command, such as a temporary read error.
-    Said(String),
+    Warning(String),
     /// Some input was permanently skipped or truncated.
-    Refused(String),
+    InputLost(String),
 }
 
 /// Builds the batches of one file.
@@ -63,8 +63,8 @@ pub(super) struct Batcher {
     labels: Vec<(String, String)>,
     defaults: Vec<(String, String)>,
     normalizer: Normalizer,
-    pub(super) dates: Dates,
-    pub(super) keys: Keys,
+    pub(super) dates: DateOrderDetector,
+    pub(super) keys: IdempotencyKeys,
     streams: BTreeMap<String, StreamBody>,
     encoded: usize,
     last: i64,
@@ -73,7 +73,7 @@ pub(super) struct Batcher {
     refused: usize,
     /// The timestamp warnings already printed.
     warned: Vec<&'static str>,
-    news: mpsc::Sender<News>,
+    events: mpsc::Sender<ReaderEvent>,
 }
 
 impl Batcher {
@@ -82,10 +82,10 @@ impl Batcher {
 
     pub(super) fn new(
         file: &Path,
-        reading: &Reading,
+        reading: &ParseArgs,
         labels: &[(String, String)],
-        inputs: Inputs,
-        news: mpsc::Sender<News>,
+        inputs: InputRegistry,
+        events: mpsc::Sender<ReaderEvent>,
     ) -> Self {
         let name = file.file_name().and_then(|name| name.to_str()).unwrap_or("");
         let stem = name.split('.').find(|part| !part.is_empty() && *part != "-").unwrap_or("stdin");
@@ -97,7 +97,7 @@ impl Batcher {
         Self {
             normalizer: reading.normalizer(file),
             dates: reading.dates(file),
-            keys: Keys::new(file, inputs),
+            keys: IdempotencyKeys::new(file, inputs),
             name: file.display().to_string(),
             labels: labels.to_vec(),
             defaults,
@@ -108,71 +108,71 @@ impl Batcher {
             began: Instant::now(),
             refused: 0,
             warned: Vec::new(),
-            news,
+            events,
         }
     }
 
     /// Queues a message for the sender. Returns false if the sender has stopped.
     #[must_use]
-    pub(super) fn tell(&self, news: News) -> bool {
-        self.news.blocking_send(news).is_ok()
+    pub(super) fn notify(&self, events: ReaderEvent) -> bool {
+        self.events.blocking_send(events).is_ok()
     }
 
     /// Adds records from `reader` until it is empty or the batch is full. Returns false if the sender has stopped.
     #[must_use]
-    pub(super) fn fill(&mut self, reader: &mut Reader) -> bool {
+    pub(super) fn fill(&mut self, reader: &mut LogReader) -> bool {
         self.take_while(reader, |batcher| !batcher.is_full())
     }
 
     /// Adds all available records from `reader`. Returns false if the sender has stopped.
     #[must_use]
-    pub(super) fn take_all(&mut self, reader: &mut Reader) -> bool {
+    pub(super) fn take_all(&mut self, reader: &mut LogReader) -> bool {
         self.take_while(reader, |_| true)
     }
 
-    fn take_while(&mut self, reader: &mut Reader, has_room: impl Fn(&Self) -> bool) -> bool {
-        self.normalizer.moment.now = now();
-        reader.is_now(self.normalizer.moment.now);
-        while has_room(self)
+    fn take_while(&mut self, reader: &mut LogReader, has_capacity: impl Fn(&Self) -> bool) -> bool {
+        self.normalizer.time_context.now = now();
+        reader.set_now(self.normalizer.time_context.now);
+        while has_capacity(self)
             && let Some(read) = self.dates.next(reader)
         {
-            let goes_on = match read {
+            let is_running = match read {
                 Ok(entry) => self.take(entry),
-                Err(refused) => self.complain(refused),
+                Err(refused) => self.report_problem(refused),
             };
-            if !goes_on {
+            if !is_running {
                 return false;
             }
         }
         true
     }
 
-    fn take(&mut self, Entry { line: number, mut record }: Entry) -> bool {
+    fn take(&mut self, ReadRecord { line: number, mut record }: ReadRecord) -> bool {
         self.normalizer.date_order = self.dates.order();
         let is_undecided = record.time.is_ambiguous() && self.normalizer.date_order.is_none();
-        let is_contrary = matches!(record.time, Time::Ordered(_, order) if self.normalizer.date_order.is_some_and(|given| given != order));
+        let is_contrary = matches!(record.time, ParsedTime::Ordered(_, order) if self.normalizer.date_order.is_some_and(|given| given != order));
         self.normalizer.normalize(&mut record);
         let problems =
-            [(is_undecided, AMBIGUOUS_DATE), (is_contrary, OTHER_ORDER), (record.time == Time::Invalid, INVALID_TIME)];
+            [(is_undecided, AMBIGUOUS_DATE), (is_contrary, OTHER_ORDER), (record.time == ParsedTime::Invalid, INVALID_TIME)];
         if let Some((_, warning)) = problems.into_iter().find(|(has, _)| *has)
             && !self.warned.contains(&warning)
         {
             self.warned.push(warning);
-            if !self.tell(News::Said(format!("{}: line {number} has {warning}", self.name))) {
+            if !self.notify(ReaderEvent::Warning(format!("{}: line {number} has {warning}", self.name))) {
                 return false;
             }
         }
-        let (line, is_cut) = Line::of(record, &self.labels);
+        let (line, is_cut) = Line::from_record(record, &self.labels);
         self.push(&line);
         !is_cut
             || self
-                .complain(format_args!("line {number} is too long: it is stored truncated, with the field `truncated`"))
+                .report_problem(format_args!("line {number} is too long: it is stored truncated, with the field `truncated`"))
     }
 
-    /// Reports a skipped or truncated record, up to `REFUSED_NAMED_MAX` per file. Returns false if the sender has stopped.
-    fn complain(&mut self, why: impl std::fmt::Display) -> bool {
+    /// Reports a skipped or truncated record, up to `PROBLEMS_LISTED_MAX` per file. Returns false if the sender has stopped.
+    fn report_problem(&mut self, why: impl std::fmt::Display) -> bool {
         self.refused += 1;
-        self.refused > REFUSED_NAMED_MAX || self.tell(News::Refused(format!("{}: {why}", self.name)))
+        self.refused > PROBLEMS_LISTED_MAX || self.notify(ReaderEvent::InputLost(format!("{}: {why}", self.name)))
     }
 
     fn push(&mut self, line: &Line) {
@@ -198,19 +198,19 @@ impl Batcher {
     }
 
     /// Returns how much longer the pending lines may wait, or `None` if there are none.
-    pub(super) fn patience(&self) -> Option<Duration> {
+    pub(super) fn linger_remaining(&self) -> Option<Duration> {
         (!self.streams.is_empty()).then(|| LINGER.saturating_sub(self.began.elapsed()))
     }
 
     /// Queues the pending lines as a batch. `consumed` is the total input read so far. Returns false if the sender has stopped.
     #[must_use]
-    pub(super) fn hand_over(&mut self, consumed: u64, reached: Option<Reached>) -> bool {
+    pub(super) fn flush(&mut self, consumed: u64, checkpoint: Option<PendingCheckpoint>) -> bool {
         let streams = std::mem::take(&mut self.streams);
         self.encoded = 0;
         let read_bytes = consumed - self.read_bytes;
         self.read_bytes = consumed;
         if streams.is_empty() {
-            return !self.news.is_closed();
+            return !self.events.is_closed();
         }
         let body = http::encode(streams.values());
         let batch = Batch {
@@ -219,16 +219,16 @@ impl Batcher {
             records: streams.values().map(StreamBody::records).sum(),
             line_bytes: streams.values().map(StreamBody::line_bytes).sum(),
             read_bytes,
-            reached,
+            checkpoint,
         };
-        self.tell(News::Batch(batch))
+        self.notify(ReaderEvent::Batch(batch))
     }
 
     /// Reports how many problems were not listed individually.
     pub(super) fn end(&self) {
-        if let Some(more) = self.refused.checked_sub(REFUSED_NAMED_MAX).filter(|more| *more > 0) {
+        if let Some(more) = self.refused.checked_sub(PROBLEMS_LISTED_MAX).filter(|more| *more > 0) {
             // If the sender has stopped, it has already reported why.
-            let _ = self.tell(News::Refused(format!("{}: {more} more records were truncated or not sent", self.name)));
+            let _ = self.notify(ReaderEvent::InputLost(format!("{}: {more} more records were truncated or not sent", self.name)));
         }
     }
 }
@@ -242,9 +242,9 @@ mod tests {
         let labels = [("env".to_owned(), "test".to_owned())];
         let mut batcher = Batcher::new(
             Path::new("/var/log/nginx.access.log.gz"),
-            &Reading::default(),
+            &ParseArgs::default(),
             &labels,
-            Inputs::default(),
+            InputRegistry::default(),
             mpsc::channel(1).0,
         );
         let brought = vec![("env".to_owned(), "no".to_owned()), ("host".to_owned(), "a".to_owned())];

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use millpond::reader::{Entry, Reader, Refused};
+use millpond::reader::{ReadRecord, LogReader, ReadError};
 use millpond::time::{DateEvidence, DateOrder};
 use millpond_client::input;
 
@@ -17,21 +17,21 @@ const HELD_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// How to look ahead in an input. Used at most once.
 pub(super) enum Lookahead {
-    File(PathBuf, Box<Reader>),
+    File(PathBuf, Box<LogReader>),
     Pipe,
 }
 
-pub(super) struct Dates {
+pub(super) struct DateOrderDetector {
     /// The value of `--date-order`.
     given: Option<DateOrder>,
     evidence: DateEvidence,
     lookahead: Option<Lookahead>,
-    held: VecDeque<Result<Entry, Refused>>,
+    held: VecDeque<Result<ReadRecord, ReadError>>,
     /// While records are buffered: the start time and the buffered bytes.
     waiting: Option<(Instant, usize)>,
 }
 
-impl Dates {
+impl DateOrderDetector {
     pub(super) fn new(given: Option<DateOrder>, lookahead: Lookahead) -> Self {
         let lookahead = given.is_none().then_some(lookahead);
         Self { given, evidence: DateEvidence::default(), lookahead, held: VecDeque::new(), waiting: None }
@@ -47,7 +47,7 @@ impl Dates {
     }
 
     /// Returns the next record that does not have to be buffered.
-    pub(super) fn next(&mut self, reader: &mut Reader) -> Option<Result<Entry, Refused>> {
+    pub(super) fn next(&mut self, reader: &mut LogReader) -> Option<Result<ReadRecord, ReadError>> {
         loop {
             let may_wait =
                 |(since, bytes): &(Instant, usize)| since.elapsed() < HELD_TIME_MAX && *bytes < HELD_BYTES_MAX;
@@ -60,19 +60,19 @@ impl Dates {
                 self.observe(entry);
             }
             let Some((_, bytes)) = &mut self.waiting else { return Some(read) };
-            *bytes += size_of::<Entry>() + read.as_ref().map_or(0, |entry| entry.record.text.len());
+            *bytes += size_of::<ReadRecord>() + read.as_ref().map_or(0, |entry| entry.record.text.len());
             self.held.push_back(read);
         }
     }
 
-    fn observe(&mut self, entry: &Entry) {
+    fn observe(&mut self, entry: &ReadRecord) {
         self.evidence.add(entry.record.time);
         match self.lookahead.take_if(|_| entry.record.time.is_ambiguous()) {
             // If the file cannot be opened, the main read reports the error.
             Some(Lookahead::File(path, reader)) => {
                 if let Ok(mut file) = input::open(&path) {
-                    let piece = || input::piece(&mut *file).ok().filter(|piece| !piece.is_empty());
-                    self.evidence = reader.survey_dates(self.evidence, std::iter::from_fn(piece));
+                    let piece = || input::read_chunk(&mut *file).ok().filter(|piece| !piece.is_empty());
+                    self.evidence = reader.scan_date_order(self.evidence, std::iter::from_fn(piece));
                 }
             }
             Some(Lookahead::Pipe) => self.waiting = Some((Instant::now(), 0)),

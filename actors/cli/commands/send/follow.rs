@@ -12,52 +12,52 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use millpond::reader::Reader;
+use millpond::reader::LogReader;
 
-use super::batch::{Batcher, LINGER, News, Reached};
-use super::place::{Place, Position, encode};
-use super::reading::Reading;
+use super::batch::{Batcher, LINGER, ReaderEvent, PendingCheckpoint};
+use super::checkpoint::{CheckpointFile, FilePosition, encode};
+use super::reading::ParseArgs;
 
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A rotated file is closed after being idle for this long.
-const QUIET_AFTER: Duration = Duration::from_secs(60);
+const ROTATED_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Read buffer size.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 /// Number of bytes at the start of a file to search for a table header.
-const HEAD_BYTES: u64 = 64 << 10;
+const HEADER_BYTES: u64 = 64 << 10;
 
 /// A file that is or was at the followed path.
-struct Open {
+struct FollowedFile {
     file: File,
-    reader: Reader,
+    reader: LogReader,
     /// The read offset.
     read: u64,
     /// The end of the last complete line. Used to detect that the file was replaced or truncated.
-    seen: Position,
+    seen: FilePosition,
     /// Where a restart resumes: before any lines that are still waiting for a continuation line.
-    whole: Position,
+    resume_at: FilePosition,
     /// When the file last grew.
     grew: Instant,
     /// Whether the unterminated end of the file has been sent as a complete record.
     is_flushed: bool,
 }
 
-impl Open {
-    fn new(file: File, reading: &Reading, name: &Path, from: Option<Position>) -> io::Result<Self> {
-        let whole = from.map_or_else(|| Position::of(&file, 0), Ok)?;
-        let (mut reader, read) = (reading.reader(name), whole.offset);
+impl FollowedFile {
+    fn new(file: File, reading: &ParseArgs, name: &Path, from: Option<FilePosition>) -> io::Result<Self> {
+        let resume_at = from.map_or_else(|| FilePosition::of(&file, 0), Ok)?;
+        let (mut reader, read) = (reading.reader(name), resume_at.offset);
         if read > 0 {
-            let (mut earlier, mut head) = (reading.reader(name), vec![0; read.min(HEAD_BYTES) as usize]);
-            file.read_exact_at(&mut head, 0)?;
-            earlier.feed(head.into());
+            let (mut earlier, mut header) = (reading.reader(name), vec![0; read.min(HEADER_BYTES) as usize]);
+            file.read_exact_at(&mut header, 0)?;
+            earlier.feed(header.into());
             reader.resume_after(earlier, false);
         }
-        Ok(Self { file, reader, read, seen: whole.clone(), whole, grew: Instant::now(), is_flushed: false })
+        Ok(Self { file, reader, read, seen: resume_at.clone(), resume_at, grew: Instant::now(), is_flushed: false })
     }
 
     /// Reads the next chunk and returns false if there was none. Ends the chunk at a newline if possible, so that it can be a checkpoint.
-    fn read_on(&mut self) -> io::Result<bool> {
-        let mut piece = vec![0; PIECE_BYTES];
+    fn read_chunk(&mut self) -> io::Result<bool> {
+        let mut piece = vec![0; CHUNK_BYTES];
         let length = self.file.read_at(&mut piece, self.read)?;
         let lines = memchr::memrchr(b'\n', &piece[..length]).map_or(length, |end| end + 1);
         piece.truncate(lines);
@@ -74,7 +74,7 @@ impl Open {
         // Scan backwards to the newline that precedes that line.
         let (mut breaks, mut end, mut block) = (self.reader.lines_held() + 1, self.read, [0; 8 << 10]);
         while breaks > 1 || end < self.read {
-            let start = end.saturating_sub(block.len() as u64).max(self.whole.offset);
+            let start = end.saturating_sub(block.len() as u64).max(self.resume_at.offset);
             let block = &mut block[..(end - start) as usize];
             if block.is_empty() {
                 break;
@@ -93,26 +93,26 @@ impl Open {
 }
 
 /// Follows one path.
-pub(super) struct Follower {
+pub(super) struct FileFollower {
     path: PathBuf,
-    reading: Reading,
-    place: Arc<Place>,
+    reading: ParseArgs,
+    checkpoint_file: Arc<CheckpointFile>,
     /// The open files, newest last.
-    open: Vec<Open>,
+    open: Vec<FollowedFile>,
     batcher: Batcher,
     consumed: u64,
     /// The most recently queued positions. `generation` counts how often the file at the path was replaced or truncated.
     state: Vec<u8>,
     generation: u64,
     /// The last error reported, to avoid repeating it.
-    trouble: Option<String>,
+    last_error: Option<String>,
 }
 
-impl Follower {
-    pub(super) fn new(path: &Path, reading: Reading, place: Place, batcher: Batcher) -> Self {
-        let place = Arc::new(place);
+impl FileFollower {
+    pub(super) fn new(path: &Path, reading: ParseArgs, position: CheckpointFile, batcher: Batcher) -> Self {
+        let position = Arc::new(position);
         let (open, state) = Default::default();
-        Self { path: path.to_owned(), reading, place, open, batcher, consumed: 0, state, generation: 0, trouble: None }
+        Self { path: path.to_owned(), reading, checkpoint_file: position, open, batcher, consumed: 0, state, generation: 0, last_error: None }
     }
 
     /// Follows the path until the sender stops.
@@ -122,36 +122,36 @@ impl Follower {
             self.continue_at(self.positions());
         }
         loop {
-            let turned = self.turn();
-            let goes_on = match turned {
-                Ok(goes_on) => goes_on,
-                Err(error) => self.say(format!("cannot read {}: {error}; retrying", self.path.display())),
+            let polled = self.poll();
+            let is_running = match polled {
+                Ok(is_running) => is_running,
+                Err(error) => self.report_error(format!("cannot read {}: {error}; retrying", self.path.display())),
             };
-            if !goes_on {
+            if !is_running {
                 return self.batcher.end();
             }
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Reports an error unless it repeats the previous one.
-    fn say(&mut self, trouble: String) -> bool {
-        if self.trouble.as_ref() == Some(&trouble) {
+    fn report_error(&mut self, trouble: String) -> bool {
+        if self.last_error.as_ref() == Some(&trouble) {
             return true;
         }
-        self.trouble = Some(trouble.clone());
-        self.batcher.tell(News::Said(trouble))
+        self.last_error = Some(trouble.clone());
+        self.batcher.notify(ReaderEvent::Warning(trouble))
     }
 
     /// Resumes from the saved checkpoint, including files that have been rotated since.
     fn resume(&mut self) {
-        let folder = self.path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        for position in self.place.load() {
-            let beside = folder.read_dir().into_iter().flatten().flatten();
+        let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        for position in self.checkpoint_file.load() {
+            let beside = dir.read_dir().into_iter().flatten().flatten();
             let named = beside.filter(|entry| entry.metadata().is_ok_and(|metadata| position.may_be_in(&metadata)));
             let files = named.filter_map(|entry| File::open(entry.path()).ok());
             let file = files.into_iter().find(|file| position.is_in(file).unwrap_or(false));
-            if let Some(Ok(open)) = file.map(|file| Open::new(file, &self.reading, &self.path, Some(position.clone())))
+            if let Some(Ok(open)) = file.map(|file| FollowedFile::new(file, &self.reading, &self.path, Some(position.clone())))
             {
                 self.open.push(open);
             }
@@ -159,11 +159,11 @@ impl Follower {
     }
 
     /// Polls the path and every open file once. Returns false if the sender has stopped.
-    fn turn(&mut self) -> io::Result<bool> {
-        let looked = self.look_at_name();
+    fn poll(&mut self) -> io::Result<bool> {
+        let looked = self.reopen_if_changed();
         let last = self.open.len().saturating_sub(1);
         for at in 0..self.open.len() {
-            while self.open[at].read_on()? {
+            while self.open[at].read_chunk()? {
                 if !self.take(at) {
                     return Ok(false);
                 }
@@ -185,21 +185,21 @@ impl Follower {
         let mut at = 0;
         self.open.retain(|open| {
             at += 1;
-            at == newest || open.grew.elapsed() < QUIET_AFTER
+            at == newest || open.grew.elapsed() < ROTATED_IDLE_TIMEOUT
         });
-        let goes_on = self.hand_over();
-        looked.map(|()| goes_on)
+        let is_running = self.flush();
+        looked.map(|()| is_running)
     }
 
     /// Opens the file at the path if it is a different file or has been truncated.
-    fn look_at_name(&mut self) -> io::Result<()> {
+    fn reopen_if_changed(&mut self) -> io::Result<()> {
         let file = match File::open(&self.path) {
             Ok(file) => file,
             // The file was rotated away and its successor does not exist yet.
             Err(error) if error.kind() == io::ErrorKind::NotFound && !self.open.is_empty() => return Ok(()),
             Err(error) => return Err(error),
         };
-        self.trouble = None;
+        self.last_error = None;
         if let Some(at) = self.open.iter().position(|open| open.seen.is_in(&file).unwrap_or(false)) {
             let open = self.open.remove(at);
             self.open.push(open);
@@ -207,7 +207,7 @@ impl Follower {
         }
         self.generation += u64::from(!self.open.is_empty());
         // A truncated or rewritten file has nothing left to read, but its reader may still hold a record.
-        let mut open = Open::new(file, &self.reading, &self.path, None)?;
+        let mut open = FollowedFile::new(file, &self.reading, &self.path, None)?;
         for mut cut in self.open.extract_if(.., |open| !open.seen.is_in(&open.file).unwrap_or(false)) {
             cut.reader.end();
             if !self.batcher.take_all(&mut cut.reader) {
@@ -228,14 +228,14 @@ impl Follower {
         if !self.batcher.take_all(&mut open.reader) {
             return false;
         }
-        if !open.reader.has_begun()
-            && let Ok(seen) = Position::of(&open.file, open.read)
-            && let Ok(whole) = open.start_of_held().and_then(|offset| Position::of(&open.file, offset))
+        if !open.reader.has_partial_input()
+            && let Ok(seen) = FilePosition::of(&open.file, open.read)
+            && let Ok(whole) = open.start_of_held().and_then(|offset| FilePosition::of(&open.file, offset))
         {
             self.consumed += open.read - open.seen.offset;
-            (open.seen, open.whole) = (seen, whole);
+            (open.seen, open.resume_at) = (seen, whole);
         }
-        !self.batcher.is_full() || self.hand_over()
+        !self.batcher.is_full() || self.flush()
     }
 
     /// Sends the last line of a rotated file, even if it has no newline.
@@ -247,17 +247,17 @@ impl Follower {
         if !self.batcher.take_all(&mut open.reader) {
             return Ok(false);
         }
-        let end = Position::of(&open.file, open.read.max(length))?;
-        *open = Open {
+        let end = FilePosition::of(&open.file, open.read.max(length))?;
+        *open = FollowedFile {
             grew: open.grew,
             is_flushed: true,
-            ..Open::new(open.file.try_clone()?, &self.reading, &self.path, Some(end))?
+            ..FollowedFile::new(open.file.try_clone()?, &self.reading, &self.path, Some(end))?
         };
         Ok(true)
     }
 
     fn positions(&self) -> Vec<u8> {
-        encode(&self.open.iter().map(|open| open.whole.clone()).collect::<Vec<_>>())
+        encode(&self.open.iter().map(|open| open.resume_at.clone()).collect::<Vec<_>>())
     }
 
     /// Derives the next idempotency key from the positions that a restart would load, so that a batch stored just before a crash is
@@ -269,13 +269,13 @@ impl Follower {
         }
     }
 
-    fn hand_over(&mut self) -> bool {
-        let state = self.batcher.patience().map(|_| self.positions());
-        let reached = state.clone().map(|state| Reached { place: Arc::clone(&self.place), state });
-        let goes_on = self.batcher.hand_over(self.consumed, reached);
+    fn flush(&mut self) -> bool {
+        let state = self.batcher.linger_remaining().map(|_| self.positions());
+        let reached = state.clone().map(|state| PendingCheckpoint { file: Arc::clone(&self.checkpoint_file), state });
+        let is_running = self.batcher.flush(self.consumed, reached);
         if let Some(state) = state {
             self.continue_at(state);
         }
-        goes_on
+        is_running
     }
 }

@@ -11,9 +11,9 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 /// The inputs of one run, indexed by the hash of their first batch. Distinguishes files that start identically.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Inputs(Arc<Mutex<BTreeMap<u128, Vec<PathBuf>>>>);
+pub(super) struct InputRegistry(Arc<Mutex<BTreeMap<u128, Vec<PathBuf>>>>);
 
-impl Inputs {
+impl InputRegistry {
     /// Returns how many other files in this run started with the same batch before this one.
     fn rank(&self, path: &Path, first: u128) -> usize {
         let mut inputs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -26,16 +26,16 @@ impl Inputs {
 }
 
 #[derive(Debug)]
-pub(super) struct Keys {
+pub(super) struct IdempotencyKeys {
     path: PathBuf,
     /// `None` once the first key has been generated.
-    inputs: Option<Inputs>,
+    inputs: Option<InputRegistry>,
     /// A hash of everything before the next batch.
     position: u128,
 }
 
-impl Keys {
-    pub(super) fn new(path: &Path, inputs: Inputs) -> Self {
+impl IdempotencyKeys {
+    pub(super) fn new(path: &Path, inputs: InputRegistry) -> Self {
         Self { path: path.canonicalize().unwrap_or_else(|_| path.to_owned()), inputs: Some(inputs), position: 0 }
     }
 
@@ -66,9 +66,9 @@ mod tests {
     #[test]
     fn identical_batches_have_distinct_keys_that_are_stable_across_runs() {
         let run = |names: [&str; 2]| {
-            let inputs = Inputs::default();
+            let inputs = InputRegistry::default();
             let of = |name| {
-                let mut keys = Keys::new(Path::new(name), inputs.clone());
+                let mut keys = IdempotencyKeys::new(Path::new(name), inputs.clone());
                 [keys.next(b"same"), keys.next(b"same")]
             };
             names.map(of).concat()

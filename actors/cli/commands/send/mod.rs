@@ -7,7 +7,7 @@ mod batch;
 mod dates;
 mod follow;
 mod key;
-mod place;
+mod checkpoint;
 mod reading;
 
 use std::fs::File;
@@ -24,29 +24,29 @@ use bytes::Bytes;
 use clap::Args as ClapArgs;
 use hyper::StatusCode;
 use indicatif::{ProgressBar, ProgressStyle};
-use millpond::reader::Reader;
-use millpond_actors::moment;
-use millpond_client::http::{Acknowledged, PushError, Pusher};
+use millpond::reader::LogReader;
+use millpond_actors::timestamp;
+use millpond_client::http::{PushAck, PushError, Pusher};
 use millpond_client::input;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use self::batch::{Batch, Batcher, LINGER, News};
-use self::follow::Follower;
-use self::key::Inputs;
-use self::place::Place;
-use self::reading::{Reading, regular_file};
-use super::{RecordsArgs, counted, human_bytes, label_argument};
+use self::batch::{Batch, Batcher, LINGER, ReaderEvent};
+use self::follow::FileFollower;
+use self::key::InputRegistry;
+use self::checkpoint::CheckpointFile;
+use self::reading::{ParseArgs, regular_file};
+use super::{RecordsArgs, pluralize, human_bytes, label_argument};
 
 /// Number of batches to read ahead of the one in flight.
 const BATCHES_AHEAD_MAX: usize = 2;
 /// Number of chunks to read ahead of the one being parsed.
-const PIECES_AHEAD_MAX: usize = 4;
+const CHUNKS_AHEAD_MAX: usize = 4;
 /// Print a notice if a batch takes longer than this.
-const QUIET_FOR: Duration = Duration::from_secs(3);
+const SLOW_BATCH_NOTICE: Duration = Duration::from_secs(3);
 /// Timeout for one attempt. A node responds with 504 before it expires.
-const ATTEMPT: Duration = Duration::from_secs(15);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// With `--follow`, the delay before retrying a batch that exceeded the tenant's stream limit.
 const STREAM_LIMIT_WAIT: Duration = Duration::from_secs(2);
 
@@ -88,7 +88,7 @@ pub(crate) struct Args {
     #[arg(long = "label", short, value_name = "NAME=VALUE", value_parser = label_argument)]
     labels: Vec<(String, String)>,
     #[command(flatten)]
-    reading: Reading,
+    reading: ParseArgs,
     /// Directory for the checkpoints of --follow [default: systemd's state directory, or ~/.local/state/millpond]
     #[arg(long, value_name = "DIR", requires = "follow")]
     state: Option<PathBuf>,
@@ -96,8 +96,8 @@ pub(crate) struct Args {
     #[arg(long)]
     no_dedup: bool,
     /// How long to retry a batch before failing; with --follow, retries never time out
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = moment::parse_duration)]
-    patience: Duration,
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = timestamp::parse_duration)]
+    timeout: Duration,
     #[command(flatten)]
     nodes: RecordsArgs,
 }
@@ -106,7 +106,7 @@ pub(crate) struct Args {
 struct Summary {
     records: usize,
     line_bytes: usize,
-    again: u32,
+    retries: u32,
     /// Number of records that nodes rejected.
     refused: usize,
     /// Number of files, or parts of files, that could not be read.
@@ -127,30 +127,30 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         File::open(file).with_context(|| format!("cannot read {}", file.display()))?;
     }
     let bar = progress(&args, &files);
-    let mut news = read(&args, files);
+    let mut events = read(&args, files);
     let began = Instant::now();
-    let patience = if args.follow { Duration::MAX } else { args.patience };
-    let nodes = args.nodes.chosen();
-    let mut pusher = Pusher::new(nodes.client(ATTEMPT)?, nodes.urls(), 0, patience);
+    let timeout = if args.follow { Duration::MAX } else { args.timeout };
+    let nodes = args.nodes.nodes_with_tenant();
+    let mut pusher = Pusher::new(nodes.client(ATTEMPT_TIMEOUT)?, nodes.urls(), 0, timeout);
     pusher.is_lenient = true;
     let mut summary = Summary::default();
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     // A random suffix makes this run's idempotency keys unique.
     let run = if args.no_dedup { format!("-{:016x}", RandomState::new().hash_one(())) } else { String::new() };
     let interrupted = loop {
-        let heard = tokio::select! {
-            heard = news.recv() => heard,
+        let event = tokio::select! {
+            event = events.recv() => event,
             _ = interrupt.recv() => break true,
             _ = terminate.recv() => break true,
         };
-        let batch = match heard {
+        let batch = match event {
             None => break false,
-            Some(News::Batch(batch)) => Batch { key: batch.key + &run, ..batch },
-            Some(News::Said(said)) => {
-                bar.suspend(|| eprintln!("{said}"));
+            Some(ReaderEvent::Batch(batch)) => Batch { key: batch.key + &run, ..batch },
+            Some(ReaderEvent::Warning(message)) => {
+                bar.suspend(|| eprintln!("{message}"));
                 continue;
             }
-            Some(News::Refused(why)) => {
+            Some(ReaderEvent::InputLost(why)) => {
                 bar.suspend(|| eprintln!("{why}"));
                 summary.unsent += 1;
                 continue;
@@ -159,7 +159,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         tokio::select! {
             sent = send(&mut pusher, batch, &mut summary, &bar) => sent?,
             // SIGTERM lets the current batch finish, unless it is stalled.
-            () = async { sleep(QUIET_FOR).await; terminate.recv().await; } => break true,
+            () = async { sleep(SLOW_BATCH_NOTICE).await; terminate.recv().await; } => break true,
             _ = interrupt.recv() => {
                 bar.suspend(|| eprintln!("interrupted: the batch in flight may or may not have been stored"));
                 break true;
@@ -173,36 +173,36 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 }
 
 /// Reads the files in the background: in sequence on one thread, or with `--follow` on one thread each.
-fn read(args: &Args, files: Vec<PathBuf>) -> mpsc::Receiver<News> {
-    let (sender, news) = mpsc::channel(BATCHES_AHEAD_MAX);
-    let (reading, labels, inputs) = (args.reading.clone(), args.labels.clone(), Inputs::default());
+fn read(args: &Args, files: Vec<PathBuf>) -> mpsc::Receiver<ReaderEvent> {
+    let (sender, events) = mpsc::channel(BATCHES_AHEAD_MAX);
+    let (reading, labels, inputs) = (args.reading.clone(), args.labels.clone(), InputRegistry::default());
     if !args.follow {
         thread::spawn(move || read_files(&files, &reading, &labels, &sender));
-        return news;
+        return events;
     }
-    let folder = args.state.clone().unwrap_or_else(place::folder);
-    let way = format!("{:?} {:?}", args.labels, args.nodes.chosen().urls());
+    let dir = args.state.clone().unwrap_or_else(checkpoint::dir);
+    let destination = format!("{:?} {:?}", args.labels, args.nodes.nodes_with_tenant().urls());
     for file in files {
-        let place = Place::new(&folder, &file, &way);
+        let position = CheckpointFile::new(&dir, &file, &destination);
         let batcher = Batcher::new(&file, &reading, &labels, inputs.clone(), sender.clone());
-        let follower = Follower::new(&file, reading.clone(), place, batcher);
+        let follower = FileFollower::new(&file, reading.clone(), position, batcher);
         thread::spawn(move || follower.run());
     }
-    news
+    events
 }
 
 /// Sends a batch with retries, and prints a notice if it is slow.
-async fn push(pusher: &mut Pusher, batch: &Batch, bar: &ProgressBar) -> Result<Acknowledged, PushError> {
-    let patience = pusher.patience;
-    let mut pushing = std::pin::pin!(pusher.push_as(Some(&batch.key), &batch.body));
-    match timeout(QUIET_FOR, &mut pushing).await {
+async fn push(pusher: &mut Pusher, batch: &Batch, bar: &ProgressBar) -> Result<PushAck, PushError> {
+    let timeout = pusher.retry_timeout;
+    let mut pushing = std::pin::pin!(pusher.push_with_key(Some(&batch.key), &batch.body));
+    match timeout(SLOW_BATCH_NOTICE, &mut pushing).await {
         Ok(pushed) => pushed,
         Err(_) => {
-            let until = match patience {
+            let until = match timeout {
                 Duration::MAX => "until it is stored".to_owned(),
-                patience => format!("for {} s (--patience)", patience.as_secs()),
+                timeout => format!("for {} s (--patience)", timeout.as_secs()),
             };
-            let waited = QUIET_FOR.as_secs();
+            let waited = SLOW_BATCH_NOTICE.as_secs();
             bar.suspend(|| eprintln!("batch not stored after {waited} s; retrying {until}"));
             pushing.await
         }
@@ -210,7 +210,7 @@ async fn push(pusher: &mut Pusher, batch: &Batch, bar: &ProgressBar) -> Result<A
 }
 
 /// Returns the response text if the node rejected records because of the stream limit.
-fn excess_streams(pushed: &Result<Acknowledged, PushError>) -> Option<&str> {
+fn excess_streams(pushed: &Result<PushAck, PushError>) -> Option<&str> {
     let Err(PushError::Refused { text, .. }) = pushed else { return None };
     text.contains("new streams refused").then_some(text)
 }
@@ -218,7 +218,7 @@ fn excess_streams(pushed: &Result<Acknowledged, PushError>) -> Option<&str> {
 async fn send(pusher: &mut Pusher, batch: Batch, summary: &mut Summary, bar: &ProgressBar) -> Result<()> {
     let mut pushed = push(pusher, &batch, bar).await;
     // The checkpoint must not move past records that can still be stored. A retry adds only the rejected streams.
-    if let Some(text) = excess_streams(&pushed).filter(|_| batch.reached.is_some()) {
+    if let Some(text) = excess_streams(&pushed).filter(|_| batch.checkpoint.is_some()) {
         bar.suspend(|| eprintln!("{text}\nwaiting until the tenant's stream limit allows these streams"));
         while excess_streams(&pushed).is_some() {
             sleep(STREAM_LIMIT_WAIT).await;
@@ -229,7 +229,7 @@ async fn send(pusher: &mut Pusher, batch: Batch, summary: &mut Summary, bar: &Pr
         Ok(acknowledged) => {
             summary.records += batch.records;
             summary.line_bytes += batch.line_bytes;
-            summary.again += acknowledged.attempts - 1;
+            summary.retries += acknowledged.attempts - 1;
         }
         Err(PushError::Refused { status, text }) if status == StatusCode::BAD_REQUEST => {
             bar.suspend(|| eprintln!("in a batch of {} records: {text}", batch.records));
@@ -240,8 +240,8 @@ async fn send(pusher: &mut Pusher, batch: Batch, summary: &mut Summary, bar: &Pr
         }
         Err(error) => return Err(error).context(format!("after {} records", summary.records)),
     }
-    if let Some(reached) = batch.reached
-        && let Err(error) = reached.place.save(&reached.state)
+    if let Some(reached) = batch.checkpoint
+        && let Err(error) = reached.file.save(&reached.state)
     {
         bar.suspend(|| {
             eprintln!("cannot save the checkpoint: {error}; after a restart, these lines will be sent again")
@@ -253,13 +253,13 @@ async fn send(pusher: &mut Pusher, batch: Batch, summary: &mut Summary, bar: &Pr
 }
 
 fn report(summary: &Summary, took: Duration) {
-    let Summary { records, line_bytes, again, refused, .. } = summary;
+    let Summary { records, line_bytes, retries, refused, .. } = summary;
     let rate = *line_bytes as f64 / 1e6 / took.as_secs_f64().max(1e-9);
     let bytes = human_bytes(*line_bytes as u64);
-    let records = counted(*records as u64, "records");
-    eprintln!("{records}, {bytes} stored in {:.1} s ({rate:.1} MB/s), {again} retries", took.as_secs_f64());
+    let records = pluralize(*records as u64, "records");
+    eprintln!("{records}, {bytes} stored in {:.1} s ({rate:.1} MB/s), {retries} retries", took.as_secs_f64());
     if *refused > 0 {
-        eprintln!("refused: {}", counted(*refused as u64, "records"));
+        eprintln!("refused: {}", pluralize(*refused as u64, "records"));
     }
 }
 
@@ -280,14 +280,14 @@ fn progress(args: &Args, files: &[PathBuf]) -> ProgressBar {
 }
 
 /// Reads the files in sequence and queues their batches.
-fn read_files(files: &[PathBuf], reading: &Reading, labels: &[(String, String)], news: &mpsc::Sender<News>) {
-    let inputs = Inputs::default();
+fn read_files(files: &[PathBuf], reading: &ParseArgs, labels: &[(String, String)], events: &mpsc::Sender<ReaderEvent>) {
+    let inputs = InputRegistry::default();
     for file in files {
-        let mut batcher = Batcher::new(file, reading, labels, inputs.clone(), news.clone());
+        let mut batcher = Batcher::new(file, reading, labels, inputs.clone(), events.clone());
         match read_file(file, reading, &mut batcher) {
             Ok(true) => batcher.end(),
             Ok(false) => return,
-            Err(error) if !batcher.tell(News::Refused(format!("{}: {error}", file.display()))) => return,
+            Err(error) if !batcher.notify(ReaderEvent::InputLost(format!("{}: {error}", file.display()))) => return,
             Err(_) => {}
         }
     }
@@ -296,17 +296,17 @@ fn read_files(files: &[PathBuf], reading: &Reading, labels: &[(String, String)],
 /// Reads one file into batches. Returns false if the sender has stopped.
 ///
 /// Reads on a separate thread, because a pipe can deliver one line and then block for a long time.
-fn read_file(file: &Path, reading: &Reading, batcher: &mut Batcher) -> io::Result<bool> {
-    let (sender, pieces) = sync_channel(PIECES_AHEAD_MAX);
+fn read_file(file: &Path, reading: &ParseArgs, batcher: &mut Batcher) -> io::Result<bool> {
+    let (sender, pieces) = sync_channel(CHUNKS_AHEAD_MAX);
     let path = file.to_owned();
     thread::spawn(move || {
-        let opened = if path.as_os_str() == "-" { input::inflated(io::stdin()) } else { input::open(&path) };
+        let opened = if path.as_os_str() == "-" { input::decompressed(io::stdin()) } else { input::open(&path) };
         let mut from = match opened {
             Ok(from) => from,
             Err(error) => return drop(sender.send(Err(error))),
         };
         loop {
-            let piece = input::piece(&mut *from);
+            let piece = input::read_chunk(&mut *from);
             let is_last = piece.as_ref().map_or(true, Bytes::is_empty);
             if sender.send(piece).is_err() || is_last {
                 return;
@@ -320,9 +320,9 @@ fn read_file(file: &Path, reading: &Reading, batcher: &mut Batcher) -> io::Resul
     let mut active: Option<Instant> = None;
     loop {
         let until_pause = active.map(|since| LINGER.saturating_sub(since.elapsed()));
-        let piece = match batcher.patience().into_iter().chain(until_pause).min().filter(|_| is_pipe) {
+        let piece = match batcher.linger_remaining().into_iter().chain(until_pause).min().filter(|_| is_pipe) {
             None => pieces.recv().map_err(|_| RecvTimeoutError::Disconnected),
-            Some(patience) => pieces.recv_timeout(patience),
+            Some(timeout) => pieces.recv_timeout(timeout),
         };
         let (mut is_end, mut is_paused) = (false, false);
         match piece {
@@ -345,8 +345,8 @@ fn read_file(file: &Path, reading: &Reading, batcher: &mut Batcher) -> io::Resul
         if is_last {
             batcher.dates.stop_waiting();
         }
-        let is_due = is_last || is_pipe && batcher.patience().is_some_and(|patience| patience.is_zero());
-        if is_due && !(drain(&mut reader, batcher, consumed) && batcher.hand_over(consumed, None)) {
+        let is_due = is_last || is_pipe && batcher.linger_remaining().is_some_and(|timeout| timeout.is_zero());
+        if is_due && !(drain(&mut reader, batcher, consumed) && batcher.flush(consumed, None)) {
             return Ok(false);
         }
         if is_end {
@@ -356,12 +356,12 @@ fn read_file(file: &Path, reading: &Reading, batcher: &mut Batcher) -> io::Resul
 }
 
 /// Moves all available records into batches and queues each full one. Returns false if the sender has stopped.
-fn drain(reader: &mut Reader, batcher: &mut Batcher, consumed: u64) -> bool {
+fn drain(reader: &mut LogReader, batcher: &mut Batcher, consumed: u64) -> bool {
     while batcher.fill(reader) {
         if !batcher.is_full() {
             return true;
         }
-        if !batcher.hand_over(consumed, None) {
+        if !batcher.flush(consumed, None) {
             break;
         }
     }
@@ -374,16 +374,16 @@ mod tests {
 
     #[test]
     fn every_line_of_a_file_is_in_one_batch_in_order() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("app.log");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("app.log");
         let text: String = (0..40_000).map(|at| format!("line {at} {}\n", "x".repeat(60))).collect();
         std::fs::write(&file, &text).unwrap();
-        let (sender, mut news) = mpsc::channel(16);
-        read_files(&[file], &Reading::default(), &[], &sender);
+        let (sender, mut events) = mpsc::channel(16);
+        read_files(&[file], &ParseArgs::default(), &[], &sender);
         drop(sender);
         let (mut records, mut bytes, mut read) = (0, 0, 0);
-        while let Some(news) = news.blocking_recv() {
-            let News::Batch(batch) = news else { panic!("the input is valid, so there should be only batches") };
+        while let Some(events) = events.blocking_recv() {
+            let ReaderEvent::Batch(batch) = events else { panic!("the input is valid, so there should be only batches") };
             records += batch.records;
             bytes += batch.line_bytes;
             read += batch.read_bytes;

@@ -3,16 +3,16 @@
 use std::path::Path;
 
 use clap::Args as ClapArgs;
-use millpond::normalize::{Normalizer, Source};
-use millpond::reader::{FileOptions, Multiline, Reader};
-use millpond::time::{DateOrder, Moment, Zone};
+use millpond::normalize::{Normalizer, SourceOptions};
+use millpond::reader::{FileOptions, Multiline, LogReader};
+use millpond::time::{DateOrder, TimeContext, Zone};
 use millpond_client::input::{self, Format};
 
-use super::dates::{Dates, Lookahead};
+use super::dates::{DateOrderDetector, Lookahead};
 use crate::commands::now;
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
-enum Order {
+enum DateOrderArg {
     /// 01/02/2026 is 1 February
     Dmy,
     /// 01/02/2026 is 2 January
@@ -20,7 +20,7 @@ enum Order {
 }
 
 #[derive(ClapArgs, Clone, Debug, Default)]
-pub(super) struct Reading {
+pub(super) struct ParseArgs {
     /// Input format
     #[arg(long, value_enum, default_value_t)]
     format: Format,
@@ -32,7 +32,7 @@ pub(super) struct Reading {
     timezone: Option<Zone>,
     /// Order of day and month in dates such as 01/02/2026 [default: inferred from the other dates in the input]
     #[arg(long, value_enum, value_name = "ORDER")]
-    date_order: Option<Order>,
+    date_order: Option<DateOrderArg>,
 }
 
 /// Returns a path for reopening the input, if it is a regular file.
@@ -41,36 +41,36 @@ pub(super) fn regular_file(input: &Path) -> Option<&Path> {
     path.metadata().is_ok_and(|metadata| metadata.is_file()).then_some(path)
 }
 
-impl Reading {
+impl ParseArgs {
     /// Returns an error message if the flags conflict.
     pub(super) fn conflict(&self) -> Option<&'static str> {
         let conflicts = self.format == Format::Plain && matches!(self.multiline, Some(Multiline::Start(_)));
         conflicts.then_some("--format plain never joins lines: omit --format or --multiline")
     }
 
-    fn moment(&self) -> Moment {
-        self.timezone.clone().map_or_else(|| input::local_moment(now()), |zone| Moment { now: now(), zone })
+    fn timestamp(&self) -> TimeContext {
+        self.timezone.clone().map_or_else(|| input::local_time_context(now()), |zone| TimeContext { now: now(), zone })
     }
 
     /// Returns a reader positioned at the start of a file.
-    pub(super) fn reader(&self, file: &Path) -> Reader {
+    pub(super) fn reader(&self, file: &Path) -> LogReader {
         let name = file.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
         let is_table = self.format == Format::Csv || name.split('.').skip(1).any(|part| matches!(part, "csv" | "tsv"));
         let options = FileOptions { multiline: self.multiline.clone().unwrap_or_default(), is_table };
-        Reader::of_file(self.format.manner(), self.moment(), options)
+        LogReader::of_file(self.format.record_format(), self.timestamp(), options)
     }
 
     pub(super) fn normalizer(&self, file: &Path) -> Normalizer {
         let path = std::path::absolute(file).ok().and_then(|path| Some(path.to_str()?.into()));
-        Normalizer::new(self.moment(), Source { path, is_file: true, ..Source::default() })
+        Normalizer::new(self.timestamp(), SourceOptions { path, is_file: true, ..SourceOptions::default() })
     }
 
-    pub(super) fn dates(&self, file: &Path) -> Dates {
+    pub(super) fn dates(&self, file: &Path) -> DateOrderDetector {
         let given = self.date_order.map(|order| match order {
-            Order::Dmy => DateOrder::DayFirst,
-            Order::Mdy => DateOrder::MonthFirst,
+            DateOrderArg::Dmy => DateOrder::DayFirst,
+            DateOrderArg::Mdy => DateOrder::MonthFirst,
         });
         let again = |path: &Path| Lookahead::File(path.to_owned(), Box::new(self.reader(file)));
-        Dates::new(given, regular_file(file).map_or(Lookahead::Pipe, again))
+        DateOrderDetector::new(given, regular_file(file).map_or(Lookahead::Pipe, again))
     }
 }

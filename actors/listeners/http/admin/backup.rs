@@ -8,9 +8,9 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use millpond::config::StoreUrl;
 use millpond::limits;
-use millpond_api::backup::{BackupBegun, BackupRequest};
+use millpond_api::backup::{BackupStarted, BackupRequest};
 
-use crate::backup::{Backups, BeginRefusal};
+use crate::backup::{Backups, BeginBackupError};
 use crate::listeners::http::common::response::json;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
 
@@ -41,9 +41,9 @@ async fn begin(backups: Backups, mut request: Request) -> Response {
         Err(why) => return refused(StatusCode::BAD_REQUEST, why),
     };
     match backups.begin(url).await {
-        Ok(id) => json(StatusCode::ACCEPTED, &BackupBegun { id }),
-        Err(refusal @ BeginRefusal::Running(_)) => refused(StatusCode::CONFLICT, refusal.to_string()),
-        Err(refusal @ (BeginRefusal::NotFormed | BeginRefusal::Restarted)) => {
+        Ok(id) => json(StatusCode::ACCEPTED, &BackupStarted { id }),
+        Err(refusal @ BeginBackupError::RunningBackup(_)) => refused(StatusCode::CONFLICT, refusal.to_string()),
+        Err(refusal @ (BeginBackupError::NotFormed | BeginBackupError::Restarted)) => {
             refused(StatusCode::SERVICE_UNAVAILABLE, refusal.to_string())
         }
     }

@@ -23,56 +23,56 @@ use tokio::time::sleep;
 
 use super::nodes;
 use crate::listeners::error::RequestError;
-use crate::listeners::http::common::params::Params;
+use crate::listeners::http::common::params::RequestParams;
 use crate::listeners::http::common::urls::node_urls;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
 use crate::listeners::http::websocket::PendingWebSocket;
-use crate::live::peers::AskError;
-use crate::live::table::{Changes, Table};
-use crate::live::{Ask, Live, Update};
-use crate::site::Site;
+use crate::live::peers::PeerRequestError;
+use crate::live::table::{RowChanges, VersionedTable};
+use crate::live::{LiveRequest, LiveUpdates, LiveUpdate};
+use crate::context::NodeContext;
 
-pub fn routes(live: Live) -> Routes {
-    let places = Arc::new(Semaphore::new(limits::WATCHERS_MAX));
-    Routes::builder(RouteClass::Admin, (live, places)).get("/api/v1/live", RequiredAccess::OPERATE, watch).build()
+pub fn routes(live: LiveUpdates) -> Routes {
+    let slots = Arc::new(Semaphore::new(limits::WATCHERS_MAX));
+    Routes::builder(RouteClass::Admin, (live, slots)).get("/api/v1/live", RequiredAccess::OPERATE, watch).build()
 }
 
-async fn watch((live, places): (Live, Arc<Semaphore>), mut request: Request) -> Result<Response, RequestError> {
-    let place = places.try_acquire_owned().map_err(|_| {
+async fn watch((live, slots): (LiveUpdates, Arc<Semaphore>), mut request: Request) -> Result<Response, RequestError> {
+    let slot = slots.try_acquire_owned().map_err(|_| {
         let why = format!("this node already has {} live watchers: use another node", limits::WATCHERS_MAX);
         RequestError::new(StatusCode::TOO_MANY_REQUESTS, why)
     })?;
     if !request.headers().contains_key(header::UPGRADE) {
-        return Ok(once(&live).await);
+        return Ok(initial_updates(&live).await);
     }
-    let gzip = Params::of_url(request.uri().query())?.flag("gzip")?;
+    let gzip = RequestParams::from_query(request.uri().query())?.flag("gzip")?;
     let updates = stream::unfold(Watcher::new(live, gzip), |mut watcher| async move {
         let message = match watcher.next().await? {
-            Update::Json(text) => Message::Text(text.into()),
-            Update::Gzip(bytes) => Message::Binary(bytes.into()),
+            LiveUpdate::Json(text) => Message::Text(text.into()),
+            LiveUpdate::Gzip(bytes) => Message::Binary(bytes.into()),
         };
         Some((Ok(message), watcher))
     });
-    Ok(PendingWebSocket::of(&mut request, "this").await?.send(updates.boxed(), place))
+    Ok(PendingWebSocket::from_request(&mut request, "this").await?.send(updates.boxed(), slot))
 }
 
 /// Returns the initial update of the cluster and of each node, as a JSON array.
-async fn once(live: &Live) -> Response {
-    let cluster = ClusterFeed::default().next(live.site(), false).await;
+async fn initial_updates(live: &LiveUpdates) -> Response {
+    let cluster = ClusterFeed::default().next(live.context(), false).await;
     let first = |(node, _)| async move {
-        live.next(node, Ask::default()).await.map_or_else(|error| silent(node, &error), |(_, update)| update)
+        live.next(node, LiveRequest::default()).await.map_or_else(|error| unresponsive_update(node, &error), |(_, update)| update)
     };
-    let nodes = join_all(node_urls(live.site()).into_iter().map(first)).await;
+    let nodes = join_all(node_urls(live.context()).into_iter().map(first)).await;
     let texts = cluster.into_iter().chain(nodes).filter_map(|update| match update {
-        Update::Json(text) => Some(text),
-        Update::Gzip(_) => None,
+        LiveUpdate::Json(text) => Some(text),
+        LiveUpdate::Gzip(_) => None,
     });
     let body = format!("[{}]", texts.collect::<Vec<_>>().join(","));
     ([(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
-fn silent(node: NodeId, error: &AskError) -> Update {
-    Update::of(&serde_json::json!({ "kind": "silent", "node": node, "why": error.to_string() }), false)
+fn unresponsive_update(node: NodeId, error: &PeerRequestError) -> LiveUpdate {
+    LiveUpdate::encode(&serde_json::json!({ "kind": "silent", "node": node, "why": error.to_string() }), false)
 }
 
 #[derive(Debug, Serialize)]
@@ -81,7 +81,7 @@ struct ClusterUpdate<'f> {
     whole: bool,
     name: &'f str,
     cluster: &'f ClusterReport,
-    shards: Changes<'f>,
+    shards: RowChanges<'f>,
 }
 
 /// A shard's placement, and its leader as far as this node knows.
@@ -97,33 +97,33 @@ struct ShardRow {
 #[derive(Debug, Default)]
 struct ClusterFeed {
     version: u64,
-    shards: Table,
+    shards: VersionedTable,
     report: Option<ClusterReport>,
 }
 
 impl ClusterFeed {
     /// Returns the changes since the last call, or `None` if there are none.
-    async fn next(&mut self, site: &Site, gzip: bool) -> Option<Update> {
-        let mut report = nodes::cluster_report(site).await;
+    async fn next(&mut self, context: &NodeContext, gzip: bool) -> Option<LiveUpdate> {
+        let mut report = nodes::cluster_report(context).await;
         // The skew estimate varies with heartbeat latency. Round it, so that this jitter does not cause updates.
         report.nodes.iter_mut().for_each(|node| node.clock_ahead_ms -= node.clock_ahead_ms % 100);
-        let cluster = site.board.cluster().borrow().clone();
+        let cluster = context.state.cluster().borrow().clone();
         self.version += 1;
-        for placement in site.board.shards().groups().filter_map(|shard| cluster.placement(shard)) {
+        for placement in context.state.shards().groups().filter_map(|shard| cluster.placement(shard)) {
             let lost = placement.replicas.iter().filter(|(_, replica)| cluster.lost().contains(replica));
             let row = ShardRow {
-                leader: site.board.shards().leader(placement.shard),
+                leader: context.state.shards().leader(placement.shard),
                 nodes: placement.replicas.keys().copied().collect(),
                 lost: lost.map(|(node, _)| *node).collect(),
             };
             self.shards.put(self.version, &placement.shard.to_string(), &row);
         }
-        let shards = self.shards.after(self.version - 1);
+        let shards = self.shards.changes_since(self.version - 1);
         if shards.is_empty() && self.report.as_ref() == Some(&report) {
             return None;
         }
-        let (whole, name) = (self.version == 1, site.config.cluster.name.as_str());
-        Some(Update::of(&ClusterUpdate { whole, name, cluster: self.report.insert(report), shards }, gzip))
+        let (whole, name) = (self.version == 1, context.config.cluster.name.as_str());
+        Some(LiveUpdate::encode(&ClusterUpdate { whole, name, cluster: self.report.insert(report), shards }, gzip))
     }
 }
 
@@ -131,30 +131,30 @@ impl ClusterFeed {
 #[derive(Debug)]
 enum Feed {
     Cluster(Box<ClusterFeed>),
-    Node { node: NodeId, ask: Ask, is_silent: bool },
+    Node { node: NodeId, ask: LiveRequest, is_unresponsive: bool },
 }
 
 impl Feed {
-    async fn next(mut self, live: Arc<Live>, gzip: bool) -> (Self, Option<Update>) {
+    async fn next(mut self, live: Arc<LiveUpdates>, gzip: bool) -> (Self, Option<LiveUpdate>) {
         let update = match &mut self {
             Self::Cluster(feed) => {
                 if feed.version > 0 {
                     sleep(limits::LIVE_EVERY).await;
                 }
-                feed.next(live.site(), gzip).await
+                feed.next(live.context(), gzip).await
             }
-            Self::Node { node, ask, is_silent } => {
-                if *is_silent {
+            Self::Node { node, ask, is_unresponsive } => {
+                if *is_unresponsive {
                     sleep(limits::LIVE_EVERY).await;
                 }
                 match live.next(*node, *ask).await {
                     Ok((cursor, update)) => {
-                        (ask.after, *is_silent) = (cursor, false);
+                        (ask.after, *is_unresponsive) = (cursor, false);
                         Some(update)
                     }
                     Err(error) => {
-                        *is_silent = true;
-                        Some(silent(*node, &error))
+                        *is_unresponsive = true;
+                        Some(unresponsive_update(*node, &error))
                     }
                 }
             }
@@ -165,17 +165,17 @@ impl Feed {
 
 /// The feeds of one WebSocket.
 struct Watcher {
-    live: Arc<Live>,
+    live: Arc<LiveUpdates>,
     gzip: bool,
     /// The nodes that have a feed.
     followed: BTreeSet<NodeId>,
     /// The nodes that should have a feed.
     members: BTreeSet<NodeId>,
-    feeds: FuturesUnordered<BoxFuture<'static, (Feed, Option<Update>)>>,
+    feeds: FuturesUnordered<BoxFuture<'static, (Feed, Option<LiveUpdate>)>>,
 }
 
 impl Watcher {
-    fn new(live: Live, gzip: bool) -> Self {
+    fn new(live: LiveUpdates, gzip: bool) -> Self {
         let (followed, members, feeds) = Default::default();
         let watcher = Self { live: Arc::new(live), gzip, followed, members, feeds };
         watcher.follow(Feed::Cluster(Box::default()));
@@ -186,7 +186,7 @@ impl Watcher {
         self.feeds.push(feed.next(Arc::clone(&self.live), self.gzip).boxed());
     }
 
-    async fn next(&mut self) -> Option<Update> {
+    async fn next(&mut self) -> Option<LiveUpdate> {
         loop {
             let (feed, update) = self.feeds.next().await?;
             match feed {
@@ -205,9 +205,9 @@ impl Watcher {
     }
 
     fn follow_members(&mut self) {
-        self.members = node_urls(self.live.site()).into_iter().map(|(node, _)| node).collect();
+        self.members = node_urls(self.live.context()).into_iter().map(|(node, _)| node).collect();
         for &node in self.members.difference(&self.followed) {
-            self.follow(Feed::Node { node, ask: Ask { gzip: self.gzip, ..Ask::default() }, is_silent: false });
+            self.follow(Feed::Node { node, ask: LiveRequest { gzip: self.gzip, ..LiveRequest::default() }, is_unresponsive: false });
         }
         self.followed.extend(&self.members);
     }

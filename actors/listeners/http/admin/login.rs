@@ -6,7 +6,7 @@
 use axum::extract::Request;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
-use millpond::class::Class;
+use millpond::class::ErrorClass;
 use millpond::limits;
 
 use crate::issuers::Issuers;
@@ -18,12 +18,12 @@ use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
 
 pub fn routes(issuers: Issuers) -> Routes {
     Routes::builder(RouteClass::Admin, issuers)
-        .get("/api/v1/login", RequiredAccess::Public, ways)
+        .get("/api/v1/login", RequiredAccess::Public, login_options)
         .post("/api/v1/login", RequiredAccess::Public, redeem)
         .build()
 }
 
-async fn ways(issuers: Issuers, request: Request) -> Response {
+async fn login_options(issuers: Issuers, request: Request) -> Response {
     let needs_token = request.extensions().get::<NeedsToken>().is_none_or(|needs| needs.0);
     json(StatusCode::OK, &serde_json::json!({ "needs_token": needs_token, "providers": issuers.providers() }))
 }
@@ -31,7 +31,7 @@ async fn ways(issuers: Issuers, request: Request) -> Response {
 async fn redeem(issuers: Issuers, request: Request) -> Result<Response, RequestError> {
     let grant = read_json_limited(request, limits::SIGN_IN_BYTES_MAX).await?;
     let tokens = issuers.redeem(grant).await.map_err(|error| {
-        let is_passing = error.class() == Class::Retry;
+        let is_passing = error.class() == ErrorClass::Retry;
         RequestError::new(if is_passing { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::BAD_REQUEST }, error)
     })?;
     let mut response = json(StatusCode::OK, &tokens);

@@ -12,10 +12,10 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use futures_util::future::join_all;
-use millpond::cluster::{Cluster, Member, Upgrade};
+use millpond::cluster::{ClusterState, ClusterMember, UpgradeStatus};
 use millpond::id::{NodeId, ReplicaId, ShardId};
-use millpond::placement::{MemberState, Move, Wish};
-use millpond_api::moves::{CopyKind, MoveReport, Stage, WishReport};
+use millpond::placement::{MemberState, Move, ProposedMove};
+use millpond_api::moves::{TransferKind, MoveReport, MoveStage, ProposedMoveReport};
 use millpond_api::nodes::{ClusterReport, MemberReport, NodeReport, UpgradeReport};
 use tokio::sync::watch;
 
@@ -26,25 +26,25 @@ use crate::listeners::http::common::urls::node_url;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
 use crate::live::peers;
 use crate::metadata::placer;
-use crate::metadata::{self, Greeting};
-use crate::site::Site;
+use crate::metadata::{self, Handshake};
+use crate::context::NodeContext;
 
 #[derive(Clone, Debug)]
 struct NodesState {
-    site: Site,
-    greeting: watch::Receiver<Arc<Greeting>>,
+    context: NodeContext,
+    greeting: watch::Receiver<Arc<Handshake>>,
 }
 
-pub fn routes(site: Site, greeting: watch::Receiver<Arc<Greeting>>) -> Routes {
-    Routes::builder(RouteClass::Admin, NodesState { site, greeting })
-        .get("/livez", RequiredAccess::Public, alive)
+pub fn routes(context: NodeContext, greeting: watch::Receiver<Arc<Handshake>>) -> Routes {
+    Routes::builder(RouteClass::Admin, NodesState { context, greeting })
+        .get("/livez", RequiredAccess::Public, liveness)
         .get("/api/v1/node", RequiredAccess::OPERATE, node)
         .get("/api/v1/nodes", RequiredAccess::OPERATE, nodes)
         .get("/api/v1/rebalance", RequiredAccess::OPERATE, rebalance)
         .build()
 }
 
-async fn alive(state: NodesState, request: Request) -> Response {
+async fn liveness(state: NodesState, request: Request) -> Response {
     let query = request.uri().query();
     if query.is_some_and(|query| query.split('&').any(|pair| pair == "format=json")) {
         return json(StatusCode::OK, &node_report(&state).membership());
@@ -56,26 +56,26 @@ async fn node(state: NodesState, _: Request) -> Response {
     json(StatusCode::OK, &node_report(&state))
 }
 
-fn node_report(NodesState { site, greeting }: &NodesState) -> NodeReport {
+fn node_report(NodesState { context, greeting }: &NodesState) -> NodeReport {
     let greeting = greeting.borrow().clone();
-    let (id, config) = (site.env.node, &site.config);
+    let (id, config) = (context.env.node, &context.config);
     let member = config.cluster.node(id);
-    let waits = greeting.waits();
+    let waits = greeting.wait_reason();
     let phase = match (greeting.cluster(), waits) {
         (Some(_), _) => "member",
-        (None, Some(waits)) if waits.outside => "outside",
+        (None, Some(waits)) if waits.not_member => "outside",
         (None, _) => "forming",
     };
-    let cluster = site.board.cluster().borrow().clone();
-    let known = cluster.members().get(&id).filter(|member| member.store == site.store);
+    let cluster = context.state.cluster().borrow().clone();
+    let known = cluster.members().get(&id).filter(|member| member.store == context.data_dir_id);
     NodeReport {
         node: id,
         name: config.node.name.to_string(),
-        version: site.build.version.clone(),
-        store: site.store.to_string(),
-        boot: site.env.boot,
+        version: context.build.version.clone(),
+        store: context.data_dir_id.to_string(),
+        boot: context.env.boot,
         address: member.map_or_else(String::new, |member| member.peer.to_string()),
-        http: metadata::http(site),
+        http: metadata::http_address(context),
         zone: member.and_then(|member| member.zone.as_ref()).map_or_else(String::new, ToString::to_string),
         cluster: greeting.cluster().map(|cluster| cluster.to_string()),
         phase: phase.to_owned(),
@@ -84,43 +84,43 @@ fn node_report(NodesState { site, greeting }: &NodesState) -> NodeReport {
     }
 }
 
-async fn rebalance(NodesState { site, .. }: NodesState, _: Request) -> Response {
-    let Some(plan) = placer::plan(&site).await else {
+async fn rebalance(NodesState { context, .. }: NodesState, _: Request) -> Response {
+    let Some(plan) = placer::plan(&context).await else {
         return RequestError::new(StatusCode::SERVICE_UNAVAILABLE, placer::NO_PLAN).into_response();
     };
-    let report = |wish: Wish| WishReport {
-        shard: wish.shard.to_string(),
-        from: wish.remove,
-        to: wish.add,
-        why: wish.why.to_string(),
+    let report = |proposed: ProposedMove| ProposedMoveReport {
+        shard: proposed.shard.to_string(),
+        from: proposed.remove,
+        to: proposed.add,
+        why: proposed.why.to_string(),
     };
     json(StatusCode::OK, &plan.wishes.into_iter().map(report).collect::<Vec<_>>())
 }
 
-async fn nodes(NodesState { site, .. }: NodesState, _: Request) -> Response {
-    json(StatusCode::OK, &cluster_report(&site).await)
+async fn nodes(NodesState { context, .. }: NodesState, _: Request) -> Response {
+    json(StatusCode::OK, &cluster_report(&context).await)
 }
 
 /// Returns the cluster as this node sees it.
-pub(super) async fn cluster_report(site: &Site) -> ClusterReport {
-    let cluster = site.board.cluster().borrow().clone();
-    let links: BTreeMap<NodeId, PeerReport> = site.links.peers().into_iter().map(|peer| (peer.node, peer)).collect();
+pub(super) async fn cluster_report(context: &NodeContext) -> ClusterReport {
+    let cluster = context.state.cluster().borrow().clone();
+    let links: BTreeMap<NodeId, PeerReport> = context.links.peers().into_iter().map(|peer| (peer.node, peer)).collect();
     let leaders: Vec<NodeId> =
-        (0..site.board.shards().count()).filter_map(|shard| site.board.shards().leader(ShardId(shard))).collect();
-    let ahead = site.board.time().clock_offsets(site.env.clock.now());
-    let report = |(&id, member): (&NodeId, &Member)| {
-        let (link, reason) =
-            if id == site.env.node { ("self", None) } else { links.get(&id).map_or(("none", None), link) };
+        (0..context.state.shards().count()).filter_map(|shard| context.state.shards().leader(ShardId(shard))).collect();
+    let ahead = context.state.time().clock_offsets(context.env.clock.now());
+    let report = |(&id, member): (&NodeId, &ClusterMember)| {
+        let (link_state, reason) =
+            if id == context.env.node { ("self", None) } else { links.get(&id).map_or(("none", None), link_state) };
         MemberReport {
-            name: site.config.cluster.node(id).map(|member| member.name.to_string()),
-            url: node_url(site, id),
-            new_store: site
-                .board
+            name: context.config.cluster.node(id).map(|member| member.name.to_string()),
+            url: node_url(context, id),
+            new_store: context
+                .state
                 .peers()
                 .empty_data_dir(id)
-                .filter(|store| *store != member.store)
-                .map(|store| store.to_string()),
-            link: link.to_owned(),
+                .filter(|data_dir| *data_dir != member.store)
+                .map(|data_dir| data_dir.to_string()),
+            link: link_state.to_owned(),
             reason,
             clock_ahead_ms: ahead.get(&id).copied().unwrap_or_default() / 1_000_000,
             leads: leaders.iter().filter(|leader| **leader == id).count(),
@@ -129,48 +129,48 @@ pub(super) async fn cluster_report(site: &Site) -> ClusterReport {
     };
     // A node that is not a member does not know the cluster version.
     let upgrade =
-        cluster.identity().map(|_| upgrade_report(&cluster.upgrade(&site.board.peers().supported_versions())));
+        cluster.id().map(|_| upgrade_report(&cluster.upgrade_status(&context.state.peers().supported_versions())));
     ClusterReport {
-        seen_from: site.env.node,
-        cluster: cluster.identity().map(|cluster| cluster.to_string()),
+        seen_from: context.env.node,
+        cluster: cluster.id().map(|cluster| cluster.to_string()),
         epoch: cluster.shards().epoch.0,
-        copies: cluster.copies(),
+        copies: cluster.replication_factor(),
         nodes: cluster.members().iter().map(report).collect(),
-        moves: move_reports(site, &cluster).await,
+        moves: move_reports(context, &cluster).await,
         upgrade: upgrade.unwrap_or_default(),
     }
 }
 
-pub(super) fn upgrade_report(upgrade: &Upgrade) -> UpgradeReport {
-    let waits = upgrade.waits.iter().map(|(node, known)| match known {
+pub(super) fn upgrade_report(upgrade: &UpgradeStatus) -> UpgradeReport {
+    let waits = upgrade.blocking_nodes.iter().map(|(node, known)| match known {
         Some(_) => format!("node {node} runs an older build"),
         None => format!("node {node} is not connected"),
     });
-    UpgradeReport { level: upgrade.level, newest: upgrade.newest, waits: waits.collect() }
+    UpgradeReport { level: upgrade.version, newest: upgrade.newest, waits: waits.collect() }
 }
 
 /// Returns the moves in progress. The metadata group's leader reports their stages, and each target node reports its transferred bytes.
-async fn move_reports(site: &Site, cluster: &Cluster) -> Vec<MoveReport> {
+async fn move_reports(context: &NodeContext, cluster: &ClusterState) -> Vec<MoveReport> {
     if cluster.moves().is_empty() {
         return Vec::new();
     }
-    let plan = &placer::plan(site).await.unwrap_or_default();
-    let report = |under_way: Move| async move {
-        let (shard, step) = (under_way.shard.to_string(), plan.stages.get(&under_way.id).cloned());
-        let to = under_way.add.map(|seat| seat.node);
-        let copies = match to.filter(|_| step == Some(Stage::Copying)) {
-            Some(to) => peers::copies(site, to).await,
+    let plan = &placer::plan(context).await.unwrap_or_default();
+    let report = |active_move: Move| async move {
+        let (shard, step) = (active_move.shard.to_string(), plan.stages.get(&active_move.id).cloned());
+        let to = active_move.add.map(|location| location.node);
+        let transfers = match to.filter(|_| step == Some(MoveStage::Copying)) {
+            Some(to) => peers::transfers(context, to).await,
             None => Vec::new(),
         };
         let unknown = || "unknown: the leader of the metadata group did not report it".to_owned();
         MoveReport {
-            id: under_way.id.0,
-            from: under_way.remove.map(|seat| seat.node),
+            id: active_move.id.0,
+            from: active_move.remove.map(|location| location.node),
             to,
-            why: under_way.why.to_string(),
+            why: active_move.why.to_string(),
             stage: step.as_ref().map_or_else(unknown, ToString::to_string),
             step,
-            copy: copies.into_iter().find(|copy| copy.shard == shard && copy.kind == CopyKind::Snapshot),
+            copy: transfers.into_iter().find(|transfer| transfer.shard == shard && transfer.kind == TransferKind::Snapshot),
             shard,
         }
     };
@@ -178,13 +178,13 @@ async fn move_reports(site: &Site, cluster: &Cluster) -> Vec<MoveReport> {
 }
 
 /// Returns the part of a node's report that comes from the replicated cluster state.
-fn member_report(cluster: &Cluster, node: NodeId, member: &Member) -> MemberReport {
+fn member_report(cluster: &ClusterState, node: NodeId, member: &ClusterMember) -> MemberReport {
     let placed = cluster.shards().shards.iter().filter_map(|placement| placement.replicas.get(&node));
     let (lost, held): (Vec<ReplicaId>, Vec<ReplicaId>) =
         placed.copied().partition(|replica| cluster.lost().contains(replica));
     let joins =
-        |under_way: &&Move| under_way.shard != ShardId::METADATA && under_way.add.is_some_and(|seat| seat.node == node);
-    let metadata = cluster.moves().get(&ShardId::METADATA).and_then(|under_way| under_way.add);
+        |active_move: &&Move| active_move.shard != ShardId::METADATA && active_move.add.is_some_and(|location| location.node == node);
+    let metadata = cluster.moves().get(&ShardId::METADATA).and_then(|active_move| active_move.add);
     MemberReport {
         node,
         name: None,
@@ -198,7 +198,7 @@ fn member_report(cluster: &Cluster, node: NodeId, member: &Member) -> MemberRepo
         joining: cluster.moves().values().filter(joins).count(),
         leads: 0,
         votes: member.state != MemberState::Removed
-            && (cluster.metadata().replicas.contains_key(&node) || metadata.is_some_and(|seat| seat.node == node)),
+            && (cluster.metadata().replicas.contains_key(&node) || metadata.is_some_and(|location| location.node == node)),
         link: "none".to_owned(),
         reason: None,
         clock_ahead_ms: 0,
@@ -206,7 +206,7 @@ fn member_report(cluster: &Cluster, node: NodeId, member: &Member) -> MemberRepo
     }
 }
 
-fn link(report: &PeerReport) -> (&'static str, Option<String>) {
+fn link_state(report: &PeerReport) -> (&'static str, Option<String>) {
     if let PeerState::Refused(why) = &report.state {
         ("refused", Some(why.clone()))
     } else if report.state == PeerState::Connected {
@@ -220,40 +220,40 @@ fn link(report: &PeerReport) -> (&'static str, Option<String>) {
 
 #[cfg(test)]
 mod tests {
-    use millpond::cluster::{Command, cluster_id};
-    use millpond::id::{Epoch, Index, Level, ReplicaId, StoreId};
+    use millpond::cluster::{ClusterCommand, cluster_id};
+    use millpond::id::{Epoch, Index, ClusterVersion, ReplicaId, DataDirId};
     use millpond::placement::{MoveReason, plan_initial};
 
     use super::*;
 
     /// Nodes 1 to 3 hold both shards, 4 is new, and shard 0 moves from 1 to 4.
-    fn cluster() -> Cluster {
-        let stores: BTreeMap<NodeId, StoreId> = (1..=3).map(|n| (NodeId(n), StoreId(u128::from(n)))).collect();
+    fn cluster() -> ClusterState {
+        let data_dirs: BTreeMap<NodeId, DataDirId> = (1..=3).map(|n| (NodeId(n), DataDirId(u128::from(n)))).collect();
         let member =
-            |(node, store): (&NodeId, &StoreId)| (*node, Member::new(*store, format!("node-{node}:1"), String::new()));
-        let form = Command::Form {
-            cluster: cluster_id(&stores),
-            members: stores.iter().map(member).collect(),
+            |(node, data_dir): (&NodeId, &DataDirId)| (*node, ClusterMember::new(*data_dir, format!("node-{node}:1"), String::new()));
+        let form = ClusterCommand::Form {
+            cluster: cluster_id(&data_dirs),
+            members: data_dirs.iter().map(member).collect(),
             highest_replica: ReplicaId(3),
         };
-        let mut cluster = Cluster::default();
-        let mut apply = |command: Command| {
+        let mut cluster = ClusterState::default();
+        let mut apply = |command: ClusterCommand| {
             let index = Index(cluster.applied().0 + 1);
             let applied = cluster.apply(index, &command.encode()).unwrap();
-            assert!(!matches!(applied, millpond::cluster::Applied::Refused { .. }), "{applied:?}");
+            assert!(!matches!(applied, millpond::cluster::CommandOutcome::Refused { .. }), "{applied:?}");
             cluster.clone()
         };
         let formed = apply(form);
-        let map = plan_initial(&stores.keys().copied().collect(), 2, 3, &mut formed.replica_ids());
-        apply(Command::PlaceShards { map });
+        let map = plan_initial(&data_dirs.keys().copied().collect(), 2, 3, &mut formed.replica_ids());
+        apply(ClusterCommand::PlaceShards { map });
         let (address, zone) = ("node-4:1".to_owned(), "b".to_owned());
-        apply(Command::AddNode { node: NodeId(4), store: StoreId(4), address, zone });
+        apply(ClusterCommand::AddNode { node: NodeId(4), store: DataDirId(4), address, zone });
         let (add, remove) = (Some(NodeId(4)), Some(NodeId(1)));
         let why = MoveReason::Requested;
-        apply(Command::BeginMove { shard: ShardId(0), add, remove, why, expects: Epoch(1) })
+        apply(ClusterCommand::BeginMove { shard: ShardId(0), add, remove, why, expects: Epoch(1) })
     }
 
-    fn report_of(cluster: &Cluster, node: u64) -> MemberReport {
+    fn report_of(cluster: &ClusterState, node: u64) -> MemberReport {
         member_report(cluster, NodeId(node), &cluster.members()[&NodeId(node)])
     }
 
@@ -262,9 +262,9 @@ mod tests {
     }
 
     /// Returns the same cluster after node 1 has lost its disk.
-    fn lost_first() -> Cluster {
+    fn lost_first() -> ClusterState {
         let mut cluster = cluster();
-        let replace = Command::ReplaceStore { node: NodeId(1), store: StoreId(9) };
+        let replace = ClusterCommand::ReplaceStore { node: NodeId(1), store: DataDirId(9) };
         cluster.apply(Index(cluster.applied().0 + 1), &replace.encode()).unwrap();
         cluster
     }
@@ -272,17 +272,17 @@ mod tests {
     #[test]
     fn an_upgrade_report_lists_blocking_nodes_and_then_the_finish_command() {
         let mut cluster = lost_first();
-        let mut levels: BTreeMap<NodeId, Level> = (1..=3).map(|node| (NodeId(node), Level::NEWEST)).collect();
-        levels.insert(NodeId(2), Level::FIRST);
-        let said =
-            |cluster: &Cluster, levels: &BTreeMap<NodeId, Level>| upgrade_report(&cluster.upgrade(levels)).unfinished();
+        let mut cluster_versions: BTreeMap<NodeId, ClusterVersion> = (1..=3).map(|node| (NodeId(node), ClusterVersion::NEWEST)).collect();
+        cluster_versions.insert(NodeId(2), ClusterVersion::FIRST);
+        let next_step =
+            |cluster: &ClusterState, cluster_versions: &BTreeMap<NodeId, ClusterVersion>| upgrade_report(&cluster.upgrade_status(cluster_versions)).unfinished();
         let waits = "cluster version 1 of 4: node 2 runs an older build, node 4 is not connected";
-        assert_eq!(said(&cluster, &levels).as_deref(), Some(waits));
-        levels.extend([(NodeId(2), Level::NEWEST), (NodeId(4), Level::NEWEST)]);
-        assert!(said(&cluster, &levels).unwrap().contains("`millpond upgrade finish`"));
-        let raise = Command::RaiseLevel { level: Level::NEWEST };
+        assert_eq!(next_step(&cluster, &cluster_versions).as_deref(), Some(waits));
+        cluster_versions.extend([(NodeId(2), ClusterVersion::NEWEST), (NodeId(4), ClusterVersion::NEWEST)]);
+        assert!(next_step(&cluster, &cluster_versions).unwrap().contains("`millpond upgrade finish`"));
+        let raise = ClusterCommand::RaiseLevel { level: ClusterVersion::NEWEST };
         cluster.apply(Index(cluster.applied().0 + 1), &raise.encode()).unwrap();
-        assert_eq!(said(&cluster, &levels), None);
+        assert_eq!(next_step(&cluster, &cluster_versions), None);
     }
 
     #[test]

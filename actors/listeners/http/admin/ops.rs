@@ -20,26 +20,26 @@ use serde::Serialize;
 use tokio::sync::watch;
 
 use crate::backup::Backups;
-use crate::board::Board;
+use crate::state::NodeState;
 use crate::ingest::metrics::IngestMetrics;
 use crate::listeners::http::common::response::json;
 use crate::listeners::http::common::urls::node_urls;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
 use crate::live::peers;
-use crate::metadata::Greeting;
+use crate::metadata::Handshake;
 use crate::metrics::{self, Metrics};
-use crate::site::Site;
+use crate::context::NodeContext;
 use crate::supervision::{CrashRefused, TreeHandle};
 
 /// Fetches the supervision tree of another node.
-type AskTree = Box<dyn Fn(NodeId) -> BoxFuture<'static, Result<TreeReport, String>> + Send + Sync>;
+type FetchTree = Box<dyn Fn(NodeId) -> BoxFuture<'static, Result<TreeReport, String>> + Send + Sync>;
 
 /// The data sources of these routes.
 struct OpsState {
     tree: TreeHandle,
     /// Returns each node of the cluster with its URL.
     nodes: Box<dyn Fn() -> Vec<(NodeId, String)> + Send + Sync>,
-    peer_tree: AskTree,
+    peer_tree: FetchTree,
     metrics: Arc<Metrics>,
     config: Arc<Config>,
     build: Arc<Build>,
@@ -49,31 +49,31 @@ struct OpsState {
     backup: Box<dyn Fn() -> BackupReport + Send + Sync>,
 }
 
-pub fn routes(site: &Site, greeting: watch::Receiver<Arc<Greeting>>, backups: Backups) -> Routes {
-    let (for_urls, for_trees, for_space, board) = (site.clone(), site.clone(), site.board.clone(), site.board.clone());
+pub fn routes(context: &NodeContext, greeting: watch::Receiver<Arc<Handshake>>, backups: Backups) -> Routes {
+    let (for_urls, for_trees, for_space, node_state) = (context.clone(), context.clone(), context.state.clone(), context.state.clone());
     routes_for(OpsState {
-        tree: site.tree.clone(),
+        tree: context.tree.clone(),
         nodes: Box::new(move || node_urls(&for_urls)),
         peer_tree: Box::new(move |node| {
-            let site = for_trees.clone();
-            Box::pin(async move { peers::tree(&site, node).await.map_err(|error| error.to_string()) })
+            let context = for_trees.clone();
+            Box::pin(async move { peers::tree(&context, node).await.map_err(|error| error.to_string()) })
         }),
-        metrics: Arc::clone(&site.metrics),
-        config: Arc::clone(&site.config),
-        build: Arc::clone(&site.build),
+        metrics: Arc::clone(&context.metrics),
+        config: Arc::clone(&context.config),
+        build: Arc::clone(&context.build),
         space: Box::new(move || space(&for_space)),
-        ready: Box::new(move || match greeting.borrow().waits() {
+        ready: Box::new(move || match greeting.borrow().wait_reason() {
             Some(waits) => Err(waits.why.clone()),
-            None => board.ready(),
+            None => node_state.ready(),
         }),
         backup: Box::new(move || backups.report()),
     })
 }
 
-fn space(board: &Board) -> SpaceReport {
-    let replicas = board.shards().statuses();
+fn space(node_state: &NodeState) -> SpaceReport {
+    let replicas = node_state.shards().statuses();
     SpaceReport {
-        disk: board.disk().usage(),
+        disk: node_state.disk().usage(),
         dropped_segments: replicas.iter().map(|replica| replica.dropped_segments).sum(),
         dropped_bytes: replicas.iter().map(|replica| replica.dropped_bytes).sum(),
     }
@@ -230,12 +230,12 @@ mod tests {
     use axum::body::Body;
     use http_body_util::BodyExt as _;
     use hyper::Method;
-    use millpond::access::Identity;
+    use millpond::access::Principal;
 
     use super::*;
     use crate::supervision::tests::test_tree;
-    use crate::supervision::{Actor, ActorError, Address, Own, Root, spawn_root};
-    use millpond_client::http::Answer;
+    use crate::supervision::{Actor, ActorError, Address, SelfRef, Root, spawn_root};
+    use millpond_client::http::HttpResponse;
 
     struct Idle;
 
@@ -244,12 +244,12 @@ mod tests {
         type Arguments = ();
         type State = ();
 
-        async fn pre_start(&self, myself: &Own<()>, (): ()) -> Result<(), ActorError> {
+        async fn pre_start(&self, myself: &SelfRef<()>, (): ()) -> Result<(), ActorError> {
             myself.detail("role", "leader");
             Ok(())
         }
 
-        async fn handle(&self, _: &Own<()>, (): (), (): &mut ()) -> Result<(), ActorError> {
+        async fn handle(&self, _: &SelfRef<()>, (): (), (): &mut ()) -> Result<(), ActorError> {
             Ok(())
         }
     }
@@ -264,8 +264,8 @@ mod tests {
         let tree = test_tree(crash_allowed);
         let metrics = Arc::new(Metrics::default());
         crate::supervision::metrics::register(&metrics, &tree);
-        let _: Address<()> = tree.seat("shard-1", None);
-        let address = tree.seat("shard-1/replica", Some("shard-1"));
+        let _: Address<()> = tree.register("shard-1", None);
+        let address = tree.register("shard-1/replica", Some("shard-1"));
         let replica = spawn_root(&address, Idle, ()).await.unwrap();
         let state = OpsState {
             tree: tree.clone(),
@@ -283,34 +283,34 @@ mod tests {
         Node { routes: routes_for(state), tree, replica }
     }
 
-    async fn ask(node: &Node, method: Method, path: &str) -> Answer {
+    async fn send(node: &Node, method: Method, path: &str) -> HttpResponse {
         let request = Request::builder().method(method).uri(path).body(Body::empty()).unwrap();
         let route = node.routes.resolve(request.method(), request.uri().path()).unwrap();
-        let (head, body) = route.serve(request, Arc::new(Identity::anybody())).await.into_parts();
-        Answer { status: head.status, headers: head.headers, body: body.collect().await.unwrap().to_bytes() }
+        let (parts, body) = route.serve(request, Arc::new(Principal::anonymous_admin())).await.into_parts();
+        HttpResponse { status: parts.status, headers: parts.headers, body: body.collect().await.unwrap().to_bytes() }
     }
 
     #[tokio::test]
     async fn the_tree_is_returned_and_an_actor_can_be_crashed_by_name() {
         let mut node = node(true, Ok(())).await;
-        let shown: TreeReport = serde_json::from_slice(&ask(&node, Method::GET, "/api/v1/tree").await.body).unwrap();
+        let shown: TreeReport = serde_json::from_slice(&send(&node, Method::GET, "/api/v1/tree").await.body).unwrap();
         assert_eq!(shown.actors[0].children[0].details["role"], "leader");
-        let answer = ask(&node, Method::POST, "/api/v1/tree/shard-1%2Freplica/crash").await;
+        let answer = send(&node, Method::POST, "/api/v1/tree/shard-1%2Freplica/crash").await;
         assert_eq!(answer.status, StatusCode::ACCEPTED, "{}", answer.text());
-        assert_eq!(node.replica.outcome().await, crate::supervision::Outcome::Failed("crashed on purpose".to_owned()),);
-        let again = ask(&node, Method::POST, "/api/v1/tree/shard-1/replica/crash").await;
+        assert_eq!(node.replica.outcome().await, crate::supervision::RootExit::Failed("crashed on purpose".to_owned()),);
+        let again = send(&node, Method::POST, "/api/v1/tree/shard-1/replica/crash").await;
         assert_eq!(again.status, StatusCode::CONFLICT, "{}", again.text());
-        let unknown = ask(&node, Method::POST, "/api/v1/tree/shard-1/replicate/crash").await;
+        let unknown = send(&node, Method::POST, "/api/v1/tree/shard-1/replicate/crash").await;
         assert_eq!(unknown.status, StatusCode::NOT_FOUND);
         assert_eq!(unknown.text(), "no actor is named `shard-1/replicate`; did you mean shard-1/replica?");
-        assert_eq!(ask(&node, Method::POST, "/api/v1/tree/shard-1/replica").await.status, StatusCode::NOT_FOUND);
+        assert_eq!(send(&node, Method::POST, "/api/v1/tree/shard-1/replica").await.status, StatusCode::NOT_FOUND);
         assert_eq!(node.tree.report().actors.len(), 1);
     }
 
     #[tokio::test]
     async fn a_crash_needs_fault_injection() {
         let node = node(false, Ok(())).await;
-        let answer = ask(&node, Method::POST, "/api/v1/tree/shard-1/replica/crash").await;
+        let answer = send(&node, Method::POST, "/api/v1/tree/shard-1/replica/crash").await;
         assert_eq!(answer.status, StatusCode::FORBIDDEN);
         assert!(answer.text().contains("--fault-injection"));
     }
@@ -318,11 +318,11 @@ mod tests {
     #[tokio::test]
     async fn a_node_that_is_not_ready_reports_the_reason() {
         let node = node(false, Err("no leader is known yet for shard-1".to_owned())).await;
-        let answer = ask(&node, Method::GET, "/ready").await;
+        let answer = send(&node, Method::GET, "/ready").await;
         assert_eq!(answer.status, StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(answer.text(), "no leader is known yet for shard-1");
         let status: StatusReport =
-            serde_json::from_slice(&ask(&node, Method::GET, "/api/v1/status").await.body).unwrap();
+            serde_json::from_slice(&send(&node, Method::GET, "/api/v1/status").await.body).unwrap();
         assert!(!status.ready && status.reason.is_some());
         assert_eq!((status.parts.len(), status.space.dropped_segments), (1, 3));
         assert_eq!(status.actors, [(ActorState::Running, 1), (ActorState::Stopped, 1)]);
@@ -331,13 +331,13 @@ mod tests {
     #[tokio::test]
     async fn metrics_config_and_build_info_are_served() {
         let node = node(false, Ok(())).await;
-        let metrics = ask(&node, Method::GET, "/metrics").await;
+        let metrics = send(&node, Method::GET, "/metrics").await;
         assert!(metrics.text().contains("millpond_actor_running{actor=\"shard-1/replica\"} 1"), "{}", metrics.text());
-        assert!(ask(&node, Method::GET, "/config").await.text().contains("cookie = \"(hidden)\""));
-        let build = ask(&node, Method::GET, "/loki/api/v1/status/buildinfo").await;
+        assert!(send(&node, Method::GET, "/config").await.text().contains("cookie = \"(hidden)\""));
+        let build = send(&node, Method::GET, "/loki/api/v1/status/buildinfo").await;
         assert!(build.text().contains("\"goVersion\""));
         let all: Vec<NodeTree> =
-            serde_json::from_slice(&ask(&node, Method::GET, "/api/v1/tree?all=true").await.body).unwrap();
+            serde_json::from_slice(&send(&node, Method::GET, "/api/v1/tree?all=true").await.body).unwrap();
         assert!(all.len() == 1 && all[0].tree.is_some());
     }
 }

@@ -10,46 +10,46 @@ use axum::response::Response;
 use futures_util::future::join_all;
 use millpond::access::TenantLimits;
 use millpond::backup::is_backup_id;
-use millpond::cluster::Command;
+use millpond::cluster::ClusterCommand;
 use millpond::id::{Index, NodeId, ShardId};
 use millpond::limits;
 use millpond::placement::MemberState;
-use millpond_api::restore::{RestoredToken, STEPS, Step, StepReport, StepRequest};
+use millpond_api::restore::{RestoredToken, RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest};
 use millpond_api::tree::ActorReport;
 use tokio::time::{sleep, timeout};
 
-use super::cluster::carry;
-use crate::audit::Did;
+use super::cluster::forward_command;
+use crate::audit::AuditAction;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::body::read_json_limited;
 use crate::listeners::http::common::response::json;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
 use crate::live::peers;
-use crate::site::Site;
+use crate::context::NodeContext;
 
-pub fn routes(site: Site) -> Routes {
-    Routes::builder(RouteClass::Admin, site).post(STEPS, RequiredAccess::ADMIN, step).build()
+pub fn routes(context: NodeContext) -> Routes {
+    Routes::builder(RouteClass::Admin, context).post(RESTORE_STEPS_PATH, RequiredAccess::ADMIN, step).build()
 }
 
-async fn step(site: Site, request: Request) -> Result<Response, RequestError> {
-    let StepRequest { backup, step } = read_json_limited(request, limits::RESTORE_ACCESS_BYTES_MAX).await?;
+async fn step(context: NodeContext, request: Request) -> Result<Response, RequestError> {
+    let RestoreStepRequest { backup, step } = read_json_limited(request, limits::RESTORE_ACCESS_BYTES_MAX).await?;
     if !is_backup_id(&backup) {
         return Err(RequestError::bad_request("`backup` is not a backup id"));
     }
-    let mut report = StepReport::default();
-    let did = match step {
-        Step::Begin => "started".to_owned(),
-        Step::Limits(tenants) => {
-            set_limits(&site, &tenants).await?;
+    let mut report = RestoreStepReport::default();
+    let action = match step {
+        RestoreStep::Begin => "started".to_owned(),
+        RestoreStep::Limits(tenants) => {
+            set_limits(&context, &tenants).await?;
             format!("set limits for {}", tenants.into_keys().collect::<Vec<_>>().join(", "))
         }
-        Step::End { records } => format!("stored all {records} records"),
-        Step::Tokens(tokens) => {
-            format!("restored tokens: {}", add_tokens(&site, tokens, &mut report).await?.join(", "))
+        RestoreStep::End { records } => format!("stored all {records} records"),
+        RestoreStep::Tokens(tokens) => {
+            format!("restored tokens: {}", add_tokens(&context, tokens, &mut report).await?.join(", "))
         }
     };
     let mut response = json(StatusCode::OK, &report);
-    response.extensions_mut().insert(Did(format!("restore of backup {backup}: {did}").into()));
+    response.extensions_mut().insert(AuditAction(format!("restore of backup {backup}: {action}").into()));
     Ok(response)
 }
 
@@ -65,56 +65,56 @@ fn check_batch(items: usize) -> Result<(), RequestError> {
 /// Adds tokens and returns the names of those that were added. A rejected token, such as one with a duplicate name, does not stop the
 /// others.
 async fn add_tokens(
-    site: &Site,
+    context: &NodeContext,
     tokens: Vec<RestoredToken>,
-    report: &mut StepReport,
+    report: &mut RestoreStepReport,
 ) -> Result<Vec<String>, RequestError> {
     check_batch(tokens.len())?;
     let mut added = Vec::new();
     for RestoredToken { sha256: hash, token } in tokens {
         let name = token.name.clone();
-        match carry(site, Command::CreateToken { hash, token }, &[]).await {
+        match forward_command(context, ClusterCommand::CreateToken { hash, token }, &[]).await {
             Ok(_) => added.push(name),
-            Err(refused) if refused.status == StatusCode::CONFLICT => drop(report.refused.insert(name, refused.why)),
+            Err(refused) if refused.status == StatusCode::CONFLICT => drop(report.refused.insert(name, refused.message)),
             Err(refused) => return Err(refused),
         }
     }
     Ok(added)
 }
 
-async fn set_limits(site: &Site, tenants: &BTreeMap<String, TenantLimits>) -> Result<(), RequestError> {
+async fn set_limits(context: &NodeContext, tenants: &BTreeMap<String, TenantLimits>) -> Result<(), RequestError> {
     check_batch(tenants.len())?;
     for (tenant, limits) in tenants {
-        carry(site, Command::SetTenant { tenant: tenant.clone(), limits: Some(*limits) }, &[]).await?;
+        forward_command(context, ClusterCommand::SetTenant { tenant: tenant.clone(), limits: Some(*limits) }, &[]).await?;
     }
     if tenants.values().all(|limits| limits.retention_seconds.is_none()) {
         return Ok(());
     }
     // Each node hides expired records using its own view of the limits, so all nodes must apply them before the first record is stored.
-    let lags = |node: NodeId| {
+    let lag_error = |node: NodeId| {
         let why = format!("node {node} has not applied the retention of the restored tenants: start it, or remove it");
         RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why)
     };
-    let mut known = site.board.cluster().subscribe();
+    let mut known = context.state.cluster().subscribe();
     let applied = known.wait_for(|cluster| {
         tenants.iter().all(|(tenant, limits)| cluster.access().tenants().get(tenant) == Some(limits))
     });
     let cluster = match timeout(limits::ACCESS_APPLIED_WITHIN, applied).await {
         Ok(Ok(cluster)) => cluster.clone(),
-        Ok(Err(_)) | Err(_) => return Err(lags(site.env.node)),
+        Ok(Err(_)) | Err(_) => return Err(lag_error(context.env.node)),
     };
     let members = cluster.members().iter().filter(|(_, member)| member.state != MemberState::Removed);
     let through = cluster.applied();
-    let waits = members.map(|(node, _)| *node).filter(|node| *node != site.env.node).map(|node| async move {
-        timeout(limits::ACCESS_APPLIED_WITHIN, applies(site, node, through)).await.map_err(|_| lags(node))
+    let waits = members.map(|(node, _)| *node).filter(|node| *node != context.env.node).map(|node| async move {
+        timeout(limits::ACCESS_APPLIED_WITHIN, wait_until_applied(context, node, through)).await.map_err(|_| lag_error(node))
     });
     join_all(waits).await.into_iter().collect()
 }
 
 /// Polls another node's supervision tree until it has applied the metadata group's Raft log up to `through`.
-async fn applies(site: &Site, node: NodeId, through: Index) {
+async fn wait_until_applied(context: &NodeContext, node: NodeId, through: Index) {
     let replica = format!("{}/replica", ShardId::METADATA);
-    while !peers::tree(site, node).await.is_ok_and(|tree| applied(&tree.actors, &replica) >= Some(through)) {
+    while !peers::tree(context, node).await.is_ok_and(|tree| applied(&tree.actors, &replica) >= Some(through)) {
         sleep(limits::ACCESS_APPLIED_POLL).await;
     }
 }

@@ -8,11 +8,11 @@ use millpond::id::{NodeId, ReplicaId, ShardId};
 use millpond_api::replicas::{FollowerStatus, ReplicaPhase, ReplicaRole, ReplicaStatus};
 use serde::Serialize;
 
-use crate::board::{Follower, Phase, Standing};
+use crate::state::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
 use crate::listeners::http::common::response::json;
 use crate::listeners::http::common::urls::node_url;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
-use crate::site::Site;
+use crate::context::NodeContext;
 
 /// One item of the response to `GET /api/v1/shards`.
 #[derive(Debug, Serialize)]
@@ -34,48 +34,48 @@ struct PlacedReplica {
     url: Option<String>,
 }
 
-pub fn routes(site: Site) -> Routes {
-    Routes::builder(RouteClass::Admin, site)
+pub fn routes(context: NodeContext) -> Routes {
+    Routes::builder(RouteClass::Admin, context)
         .get("/api/v1/shards", RequiredAccess::OPERATE, shards)
         .get("/api/v1/replicas", RequiredAccess::OPERATE, replicas)
         .build()
 }
 
-async fn shards(site: Site, _: Request) -> Response {
+async fn shards(context: NodeContext, _: Request) -> Response {
     let shards: Vec<ShardReport> =
-        site.board.shards().statuses().into_iter().map(|standing| report(&site, standing)).collect();
+        context.state.shards().statuses().into_iter().map(|replica_report| report(&context, replica_report)).collect();
     json(StatusCode::OK, &shards)
 }
 
-fn report(site: &Site, standing: Standing) -> ShardReport {
-    let cluster = site.board.cluster().borrow().clone();
-    let placed = cluster.shards().placement(standing.shard).map(|placement| placement.replicas.clone());
-    let role = |node| if standing.leader == Some(node) { Role::Leader } else { Role::Follower };
+fn report(context: &NodeContext, replica_report: ReplicaReport) -> ShardReport {
+    let cluster = context.state.cluster().borrow().clone();
+    let placed = cluster.shards().placement(replica_report.shard).map(|placement| placement.replicas.clone());
+    let role = |node| if replica_report.leader == Some(node) { Role::Leader } else { Role::Follower };
     let replicas = placed.into_iter().flatten();
     let replicas = replicas
-        .map(|(node, replica)| PlacedReplica { node, replica, role: role(node), url: node_url(site, node) })
+        .map(|(node, replica)| PlacedReplica { node, replica, role: role(node), url: node_url(context, node) })
         .collect();
     ShardReport {
         replicas,
-        leader_url: standing.leader.and_then(|leader| node_url(site, leader)),
-        status: replica_status(standing),
+        leader_url: replica_report.leader.and_then(|leader| node_url(context, leader)),
+        status: replica_status(replica_report),
     }
 }
 
-async fn replicas(site: Site, _: Request) -> Response {
-    let replicas = site.board.shards().statuses().into_iter().chain(site.board.shards().status(ShardId::METADATA));
+async fn replicas(context: NodeContext, _: Request) -> Response {
+    let replicas = context.state.shards().statuses().into_iter().chain(context.state.shards().status(ShardId::METADATA));
     json(StatusCode::OK, &replicas.map(replica_status).collect::<Vec<_>>())
 }
 
-fn replica_status(report: Standing) -> ReplicaStatus {
+fn replica_status(report: ReplicaReport) -> ReplicaStatus {
     ReplicaStatus {
         shard: report.shard,
         replica: report.replica,
         phase: match report.phase {
-            Phase::Absent => ReplicaPhase::Absent,
-            Phase::Recovering => ReplicaPhase::Recovering,
-            Phase::Serving => ReplicaPhase::Serving,
-            Phase::Down => ReplicaPhase::Down,
+            LocalReplicaPhase::Absent => ReplicaPhase::Absent,
+            LocalReplicaPhase::Recovering => ReplicaPhase::Recovering,
+            LocalReplicaPhase::Serving => ReplicaPhase::Serving,
+            LocalReplicaPhase::Down => ReplicaPhase::Down,
         },
         role: match report.role {
             Role::Learner => ReplicaRole::Learner,
@@ -107,7 +107,7 @@ fn replica_status(report: Standing) -> ReplicaStatus {
     }
 }
 
-fn follower_status(follower: Follower) -> FollowerStatus {
-    let Follower { replica, learner, caught_up, node, matched, active, needs_snapshot } = follower;
+fn follower_status(follower: FollowerProgress) -> FollowerStatus {
+    let FollowerProgress { replica, learner, caught_up, node, matched, active, needs_snapshot } = follower;
     FollowerStatus { replica, learner, caught_up, node, matched, active, needs_snapshot }
 }

@@ -20,41 +20,41 @@ type Check = dyn Fn() -> Result<(), AccessError> + Send + Sync;
 
 /// The token that authenticated a request. Cheap to clone. The default is for a request without a token, and stays valid.
 #[derive(Clone, Default)]
-pub(crate) struct Credentials(Option<Arc<Held<Check>>>);
+pub(crate) struct Credentials(Option<Arc<CredentialsState<Check>>>);
 
-struct Held<C: ?Sized> {
+struct CredentialsState<C: ?Sized> {
     /// The first failure. It is permanent, even if the token becomes valid again.
-    ended: OnceLock<AccessError>,
+    failure: OnceLock<AccessError>,
     check: C,
 }
 
 impl Credentials {
     /// Creates credentials that are valid while `check` succeeds.
     pub(crate) fn new(check: impl Fn() -> Result<(), AccessError> + Send + Sync + 'static) -> Self {
-        Self(Some(Arc::new(Held { ended: OnceLock::new(), check })))
+        Self(Some(Arc::new(CredentialsState { failure: OnceLock::new(), check })))
     }
 
     /// Returns the error if a check has failed.
-    pub(crate) fn ended(&self) -> Option<&AccessError> {
-        self.0.as_ref()?.ended.get()
+    pub(crate) fn failure(&self) -> Option<&AccessError> {
+        self.0.as_ref()?.failure.get()
     }
 
     fn check(&self) -> Result<(), AccessError> {
         if let Some(held) = &self.0
             && let Err(error) = (held.check)()
         {
-            held.ended.get_or_init(|| error);
+            held.failure.get_or_init(|| error);
         }
-        self.ended().map_or(Ok(()), |error| Err(error.clone()))
+        self.failure().map_or(Ok(()), |error| Err(error.clone()))
     }
 
     /// Waits until the token is no longer accepted.
-    pub(crate) async fn ends(&self) -> AccessError {
+    pub(crate) async fn wait_for_failure(&self) -> AccessError {
         if self.0.is_none() {
             return std::future::pending().await;
         }
         loop {
-            sleep(limits::PASS_CHECK_EVERY).await;
+            sleep(limits::CREDENTIALS_CHECK_EVERY).await;
             if let Err(error) = self.check() {
                 return error;
             }
@@ -76,39 +76,39 @@ impl Credentials {
         if self.0.is_none() || body.is_end_stream() {
             return body;
         }
-        Body::new(Limited { body, pass: self.clone(), next_check: None, discard })
+        Body::new(CheckedBody { body, credentials: self.clone(), next_check: None, discard })
     }
 }
 
 /// A body that checks the token before each frame, and periodically while it is idle.
-struct Limited {
+struct CheckedBody {
     body: Body,
-    pass: Credentials,
+    credentials: Credentials,
     next_check: Option<Pin<Box<Sleep>>>,
     discard: fn(Body),
 }
 
-impl HttpBody for Limited {
+impl HttpBody for CheckedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let this = self.get_mut();
         loop {
-            if let Err(error) = this.pass.check() {
+            if let Err(error) = this.credentials.check() {
                 (this.discard)(std::mem::take(&mut this.body));
                 return Poll::Ready(Some(Err(axum::Error::new(error))));
             }
             if let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(cx) {
                 return Poll::Ready(frame);
             }
-            ready!(this.next_check.get_or_insert_with(|| Box::pin(sleep(limits::PASS_CHECK_EVERY))).as_mut().poll(cx));
+            ready!(this.next_check.get_or_insert_with(|| Box::pin(sleep(limits::CREDENTIALS_CHECK_EVERY))).as_mut().poll(cx));
             this.next_check = None;
         }
     }
 
     fn is_end_stream(&self) -> bool {
-        self.pass.ended().is_none() && self.body.is_end_stream()
+        self.credentials.failure().is_none() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -130,31 +130,31 @@ mod tests {
     fn stalling(frames: usize) -> (Credentials, Arc<AtomicBool>, Body) {
         let revoked = Arc::new(AtomicBool::new(false));
         let seen = Arc::clone(&revoked);
-        let pass =
-            Credentials::new(move || if seen.load(Ordering::Relaxed) { Err(AccessError::Unknown) } else { Ok(()) });
+        let credentials =
+            Credentials::new(move || if seen.load(Ordering::Relaxed) { Err(AccessError::UnknownToken) } else { Ok(()) });
         let frames = stream::repeat(Ok::<_, Infallible>(Bytes::from_static(b"a"))).take(frames);
-        let body = pass.limit_response(Body::from_stream(frames.chain(stream::pending())));
-        (pass, revoked, body)
+        let body = credentials.limit_response(Body::from_stream(frames.chain(stream::pending())));
+        (credentials, revoked, body)
     }
 
     #[tokio::test(start_paused = true)]
     async fn no_frame_passes_after_a_revocation_even_if_the_token_is_accepted_again() {
-        let (pass, revoked, mut body) = stalling(3);
-        assert!(body.frame().await.unwrap().is_ok() && pass.ended().is_none());
+        let (credentials, revoked, mut body) = stalling(3);
+        assert!(body.frame().await.unwrap().is_ok() && credentials.failure().is_none());
         for is_revoked in [true, false] {
             revoked.store(is_revoked, Ordering::Relaxed);
             assert!(body.frame().await.unwrap().is_err() && !body.is_end_stream());
         }
-        assert_eq!(pass.ended(), Some(&AccessError::Unknown));
+        assert_eq!(credentials.failure(), Some(&AccessError::UnknownToken));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_revocation_ends_a_body_that_is_idle() {
         let (_, revoked, mut body) = stalling(0);
         let mut reading = tokio::spawn(async move { body.frame().await.unwrap().is_err() });
-        sleep(3 * limits::PASS_CHECK_EVERY).await;
+        sleep(3 * limits::CREDENTIALS_CHECK_EVERY).await;
         assert!(poll!(&mut reading).is_pending());
         revoked.store(true, Ordering::Relaxed);
-        assert!(tokio::time::timeout(2 * limits::PASS_CHECK_EVERY, reading).await.unwrap().unwrap());
+        assert!(tokio::time::timeout(2 * limits::CREDENTIALS_CHECK_EVERY, reading).await.unwrap().unwrap());
     }
 }

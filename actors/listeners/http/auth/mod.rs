@@ -1,4 +1,4 @@
-//! Authentication and authorization. Turns the credentials of a request into an [`Identity`] before it is dispatched.
+//! Authentication and authorization. Turns the credentials of a request into an [`Principal`] before it is dispatched.
 //!
 //! A client sends a token as `Authorization: Bearer TOKEN` or as the Basic authentication password, or presents a TLS client certificate.
 //! The response to a failed login is delayed. If authentication is off, every client is an admin.
@@ -12,23 +12,23 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, Method, header, request};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use millpond::access::{AccessError, Identity, Role, TokenHash, contains_token};
-use millpond::class::Class;
+use millpond::access::{AccessError, Principal, Role, TokenHash, contains_token};
+use millpond::class::ErrorClass;
 use millpond::config::CertificateGrant;
 use millpond::limits;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use self::credentials::Credentials;
-use crate::board::Board;
+use crate::state::NodeState;
 use crate::clock::Clock;
 use crate::issuers::Issuers;
-use crate::listeners::http::common::headers::named_tenant;
+use crate::listeners::http::common::headers::tenant_header;
 use crate::listeners::http::common::params::decode_segment;
 use crate::listeners::http::routes::RequiredAccess;
 use crate::listeners::metrics::ListenerMetrics;
 use crate::secrets;
-use crate::site::Site;
+use crate::context::NodeContext;
 use crate::tls::role_name;
 
 /// The header in which Datadog's clients send their token.
@@ -46,92 +46,92 @@ pub struct ConnectionInfo {
 /// Authenticates and authorizes requests.
 #[derive(Debug)]
 pub struct Authenticator {
-    asks: bool,
+    is_enabled: bool,
     open_metrics: bool,
     cluster: String,
     certificates: Vec<CertificateGrant>,
     issuers: Issuers,
     metrics: Arc<ListenerMetrics>,
-    board: Board,
+    node_state: NodeState,
     clock: Arc<dyn Clock>,
     admin_key: Option<TokenHash>,
-    anybody: Arc<Identity>,
+    anonymous: Arc<Principal>,
     /// Limits the number of failed logins that are being delayed.
-    waiting: Semaphore,
+    delayed_logins: Semaphore,
 }
 
 impl Authenticator {
     /// `admin_key` is the hash of the admin key in the node's data directory.
-    pub fn new(site: &Site, admin_key: Option<TokenHash>, issuers: Issuers) -> Self {
-        let (node, cluster) = (&site.config.node, &site.config.cluster);
+    pub fn new(context: &NodeContext, admin_key: Option<TokenHash>, issuers: Issuers) -> Self {
+        let (node, cluster) = (&context.config.node, &context.config.cluster);
         Self {
-            asks: node.authentication,
+            is_enabled: node.authentication,
             open_metrics: node.open_metrics,
             cluster: cluster.name.to_string(),
             certificates: cluster.certificates.clone(),
             issuers,
-            metrics: site.metrics.of(),
-            board: site.board.clone(),
-            clock: Arc::clone(&site.env.clock),
+            metrics: context.metrics.of(),
+            node_state: context.state.clone(),
+            clock: Arc::clone(&context.env.clock),
             admin_key,
-            anybody: Arc::new(Identity::anybody()),
-            waiting: Semaphore::new(limits::LOGINS_WAITING_MAX),
+            anonymous: Arc::new(Principal::anonymous_admin()),
+            delayed_logins: Semaphore::new(limits::LOGINS_WAITING_MAX),
         }
     }
 
     /// Returns true if authentication is on.
     pub(super) fn authenticates(&self) -> bool {
-        self.asks
+        self.is_enabled
     }
 
     /// Returns whether requests on this connection need a token, because it has no accepted certificate.
-    pub(super) fn needs_token(&self, whence: &ConnectionInfo) -> NeedsToken {
-        NeedsToken(self.asks && self.certified(whence).is_none())
+    pub(super) fn needs_token(&self, connection: &ConnectionInfo) -> NeedsToken {
+        NeedsToken(self.is_enabled && self.identify_certificate(connection).is_none())
     }
 
     /// Authenticates a request and authorizes it for its route and for the tenants that it names.
     pub(super) async fn admit(
         self: &Arc<Self>,
-        head: &request::Parts,
-        need: RequiredAccess,
-        whence: &ConnectionInfo,
-    ) -> Result<(Arc<Identity>, Credentials), AccessError> {
+        parts: &request::Parts,
+        access: RequiredAccess,
+        connection: &ConnectionInfo,
+    ) -> Result<(Arc<Principal>, Credentials), AccessError> {
         // OPTIONS is open because a CORS preflight carries no credentials.
-        let is_open = head.method == Method::OPTIONS
-            || need == RequiredAccess::Public
-            || need == RequiredAccess::Metrics && self.open_metrics;
-        if !self.asks || is_open {
-            return Ok((Arc::clone(&self.anybody), Credentials::default()));
+        let is_open = parts.method == Method::OPTIONS
+            || access == RequiredAccess::Public
+            || access == RequiredAccess::Metrics && self.open_metrics;
+        if !self.is_enabled || is_open {
+            return Ok((Arc::clone(&self.anonymous), Credentials::default()));
         }
-        let token = shown(&head.headers).map(|text| Token { hash: secrets::hash(&text), text, from: whence.address });
+        let token = presented_token(&parts.headers).map(|text| PresentedToken { hash: secrets::hash(&text), text, from: connection.address });
         let identify = || match &token {
-            Some(token) => self.holder(token),
-            None => self.certified(whence).ok_or(AccessError::Nobody),
+            Some(token) => self.identify_token(token),
+            None => self.identify_certificate(connection).ok_or(AccessError::MissingCredentials),
         };
-        let identity = match identify() {
-            Ok(identity) => identity,
+        let principal = match identify() {
+            Ok(principal) => principal,
             // Boxed to keep the future of every other request small.
             Err(error) => {
-                Box::pin(self.identify_later(error, identify)).await.inspect_err(|error| self.count(error))?
+                Box::pin(self.identify_later(error, identify)).await.inspect_err(|error| self.count_failure(error))?
             }
         };
-        authorize(&identity, head, need)?;
+        authorize(&principal, parts, access)?;
         let guard = Arc::clone(self);
-        let pass =
-            token.map_or_else(Credentials::default, |token| Credentials::new(move || guard.holder(&token).map(drop)));
-        Ok((Arc::new(identity), pass))
+        let credentials =
+            token.map_or_else(Credentials::default, |token| Credentials::new(move || guard.identify_token(&token).map(drop)));
+        Ok((Arc::new(principal), credentials))
     }
 
-    fn count(&self, error: &AccessError) {
-        if error.class() == Class::Retry { self.metrics.login_deferred() } else { self.metrics.login_failed() }
+    fn count_failure(&self, error: &AccessError) {
+        if error.class() == ErrorClass::Retry { self.metrics.login_deferred() } else { self.metrics.login_failed() }
     }
 
     /// Returns the identity of a connection that may send records without a token.
-    pub(super) fn sender(&self, whence: &ConnectionInfo) -> Option<Identity> {
-        if self.asks {
-            self.certified(whence).filter(|identity| identity.has(Role::Write))
+    pub(super) fn sender(&self, connection: &ConnectionInfo) -> Option<Principal> {
+        if self.is_enabled {
+            self.identify_certificate(connection).filter(|principal| principal.has_role(Role::Write))
         } else {
-            Some(Identity::anybody())
+            Some(Principal::anonymous_admin())
         }
     }
 
@@ -139,25 +139,25 @@ impl Authenticator {
     async fn identify_later(
         &self,
         error: AccessError,
-        identify: impl Fn() -> Result<Identity, AccessError>,
-    ) -> Result<Identity, AccessError> {
-        let Ok(_waits) = self.waiting.try_acquire() else { return Err(error) };
+        identify: impl Fn() -> Result<Principal, AccessError>,
+    ) -> Result<Principal, AccessError> {
+        let Ok(_waits) = self.delayed_logins.try_acquire() else { return Err(error) };
         let until = Instant::now() + limits::LOGIN_FAILED_WAIT;
         let mut outcome = Err(error);
         // Senders drop their records on 401, so report a token as unknown only after this node has caught up with the metadata group.
-        if matches!(outcome, Err(AccessError::Unknown | AccessError::Stale)) {
-            let mut cluster = self.board.cluster().subscribe();
+        if matches!(outcome, Err(AccessError::UnknownToken | AccessError::StaleClusterState)) {
+            let mut cluster = self.node_state.cluster().subscribe();
             let known = async { while identify().is_err() && cluster.changed().await.is_ok() {} };
             let decided = async {
                 tokio::select! {
                     biased;
                     () = known => {}
-                    () = self.board.freshness().catch_up() => {}
+                    () = self.node_state.freshness().catch_up() => {}
                 }
             };
-            outcome = timeout(limits::CATCH_UP_WAIT, decided).await.map_or(Err(AccessError::Stale), |()| identify());
+            outcome = timeout(limits::CATCH_UP_WAIT, decided).await.map_or(Err(AccessError::StaleClusterState), |()| identify());
         }
-        while matches!(outcome, Err(AccessError::NoKey { .. } | AccessError::KeysUnread { .. }))
+        while matches!(outcome, Err(AccessError::UnknownSigningKey { .. } | AccessError::KeysNotFetched { .. }))
             && timeout_at(until, self.issuers.changed()).await.is_ok()
         {
             outcome = identify();
@@ -168,29 +168,29 @@ impl Authenticator {
         outcome
     }
 
-    fn holder(&self, Token { text, hash, from }: &Token) -> Result<Identity, AccessError> {
-        if self.issuers.are_asked(text) {
+    fn identify_token(&self, PresentedToken { text, hash, from }: &PresentedToken) -> Result<Principal, AccessError> {
+        if self.issuers.handles(text) {
             return self.issuers.identify(text, *hash, self.clock.now());
         }
         if self.admin_key == Some(*hash) && from.is_some_and(|address| address.to_canonical().is_loopback()) {
-            return Ok(Identity::of_role("the admin key", Role::Admin));
+            return Ok(Principal::with_role("the admin key", Role::Admin));
         }
-        self.board.freshness().identify(hash, self.clock.now())
+        self.node_state.freshness().identify(hash, self.clock.now())
     }
 
     /// Returns the identity of a client certificate that the cluster file lists, or that the cluster's CA issued for a role.
-    fn certified(&self, whence: &ConnectionInfo) -> Option<Identity> {
-        if let Some(known) = self.certificates.iter().find(|known| whence.names.contains(&known.name)) {
-            return Some(known.identity());
+    fn identify_certificate(&self, connection: &ConnectionInfo) -> Option<Principal> {
+        if let Some(known) = self.certificates.iter().find(|known| connection.names.contains(&known.name)) {
+            return Some(known.principal());
         }
         let of = |role: Role| (role, role_name(&self.cluster, role.as_str()));
-        let (role, name) = Role::ALL.into_iter().map(of).find(|(_, name)| whence.names.contains(name))?;
-        Some(Identity::of_role(&name, role))
+        let (role, name) = Role::ALL.into_iter().map(of).find(|(_, name)| connection.names.contains(name))?;
+        Some(Principal::with_role(&name, role))
     }
 }
 
 /// The token of a request. It has no `Debug`, so that it cannot be logged.
-struct Token {
+struct PresentedToken {
     text: String,
     hash: TokenHash,
     from: Option<IpAddr>,
@@ -202,42 +202,42 @@ pub(super) struct NeedsToken(pub(super) bool);
 
 /// Authorizes a request from its method, path and headers. Handlers resolve the tenant again, but only a rejection here reaches the audit
 /// log.
-fn authorize(identity: &Identity, head: &request::Parts, need: RequiredAccess) -> Result<(), AccessError> {
-    need.operation(&head.method).map_or(Ok(()), |operation| identity.authorize(operation))?;
+fn authorize(principal: &Principal, parts: &request::Parts, access: RequiredAccess) -> Result<(), AccessError> {
+    access.operation(&parts.method).map_or(Ok(()), |operation| principal.authorize(operation))?;
     // A name in such a path would be written to the server log and to the metadata group's Raft log.
-    if need.changes(&head.method) && decode_segment(head.uri.path()).is_ok_and(|path| contains_token(&path)) {
+    if access.changes(&parts.method) && decode_segment(parts.uri.path()).is_ok_and(|path| contains_token(&path)) {
         return Err(AccessError::TokenInPath);
     }
     // The handler reports a malformed or missing header if it needs one.
-    let Ok(named) = named_tenant(&head.headers) else { return Ok(()) };
-    let tenants = match need {
-        RequiredAccess::Role(Role::Write) => identity.sends_for(named).map(drop),
-        RequiredAccess::Role(Role::Read) => identity.asks_of(named).map(drop),
+    let Ok(named) = tenant_header(&parts.headers) else { return Ok(()) };
+    let tenants = match access {
+        RequiredAccess::Role(Role::Write) => principal.write_tenant(named).map(drop),
+        RequiredAccess::Role(Role::Read) => principal.query_tenants(named).map(drop),
         RequiredAccess::Role(Role::Operate | Role::Admin)
         | RequiredAccess::AnyAdmin
         | RequiredAccess::Public
         | RequiredAccess::Metrics
         | RequiredAccess::Authenticated => Ok(()),
     };
-    tenants.or_else(|error| if error.is_of_request() { Ok(()) } else { Err(error) })
+    tenants.or_else(|error| if error.is_bad_request() { Ok(()) } else { Err(error) })
 }
 
 /// Changes a Basic challenge to a Bearer challenge if the request used a Bearer token. Otherwise a browser would show its own password
 /// dialog over the web page.
-pub(super) fn challenge(asked: &HeaderMap, answer: &mut HeaderMap) {
-    let is_bearer = asked.get(header::AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Bearer "));
-    if let Some(challenge) = answer.get_mut(header::WWW_AUTHENTICATE).filter(|_| is_bearer) {
-        *challenge = HeaderValue::from_static("Bearer realm=\"millpond\"");
+pub(super) fn adjust_challenge(request_headers: &HeaderMap, response_headers: &mut HeaderMap) {
+    let is_bearer = request_headers.get(header::AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Bearer "));
+    if let Some(adjust_challenge) = response_headers.get_mut(header::WWW_AUTHENTICATE).filter(|_| is_bearer) {
+        *adjust_challenge = HeaderValue::from_static("Bearer realm=\"millpond\"");
     }
 }
 
-/// Returns the authenticated identity of a request, or `Nobody` if the route table did not dispatch it.
-pub(super) fn caller_identity(request: &Request) -> Result<Arc<Identity>, AccessError> {
-    request.extensions().get::<Arc<Identity>>().cloned().ok_or(AccessError::Nobody)
+/// Returns the authenticated identity of a request, or `MissingCredentials` if the route table did not dispatch it.
+pub(super) fn caller_identity(request: &Request) -> Result<Arc<Principal>, AccessError> {
+    request.extensions().get::<Arc<Principal>>().cloned().ok_or(AccessError::MissingCredentials)
 }
 
 /// Extracts the token from the request headers.
-fn shown(headers: &HeaderMap) -> Option<String> {
+fn presented_token(headers: &HeaderMap) -> Option<String> {
     let Some(value) = headers.get(header::AUTHORIZATION) else {
         return Some(headers.get(DATADOG_KEY_HEADER)?.to_str().unwrap_or_default().trim().to_owned());
     };
@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     fn of(value: &str) -> Option<String> {
-        shown(&HeaderMap::from_iter([(header::AUTHORIZATION, value.parse().unwrap())]))
+        presented_token(&HeaderMap::from_iter([(header::AUTHORIZATION, value.parse().unwrap())]))
     }
 
     #[test]
@@ -273,7 +273,7 @@ mod tests {
         for other in ["Splunk mpt_1", "ApiKey mpt_1", &format!("ApiKey {}", STANDARD.encode("id:mpt_1"))] {
             assert_eq!(of(other).as_deref(), Some("mpt_1"), "{other}");
         }
-        assert_eq!(shown(&HeaderMap::new()), None);
+        assert_eq!(presented_token(&HeaderMap::new()), None);
         for nothing in ["Basic ???", "Digest x", "Bearer"] {
             assert_eq!(of(nothing).as_deref(), Some(""), "{nothing} must yield an empty token");
         }

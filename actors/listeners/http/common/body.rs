@@ -26,17 +26,17 @@ pub async fn read_json<T: DeserializeOwned>(request: Request) -> Result<T, Reque
     read_json_limited(request, limits::ADMIN_BODY_BYTES_MAX).await
 }
 
-/// Like [`read_json`], with a size limit of `most` bytes.
-pub async fn read_json_limited<T: DeserializeOwned>(request: Request, most: usize) -> Result<T, RequestError> {
-    let (head, body) = request.into_parts();
-    check_kind(&head.headers)?;
-    let read = Limited::new(body, most).collect();
+/// Like [`read_json`], with a size limit of `max_bytes` bytes.
+pub async fn read_json_limited<T: DeserializeOwned>(request: Request, max_bytes: usize) -> Result<T, RequestError> {
+    let (parts, body) = request.into_parts();
+    check_content_type(&parts.headers)?;
+    let read = Limited::new(body, max_bytes).collect();
     let Ok(read) = timeout(limits::BODY_IDLE_TIMEOUT, read).await else {
         return Err(RequestError::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body"));
     };
     let bytes = read.map(http_body_util::Collected::to_bytes).map_err(|error| {
         if error.is::<LengthLimitError>() {
-            let why = format!("the request body exceeds the limit of {most} bytes");
+            let why = format!("the request body exceeds the limit of {max_bytes} bytes");
             RequestError::new(StatusCode::PAYLOAD_TOO_LARGE, why)
         } else {
             RequestError::bad_request("the request body is incomplete")
@@ -46,7 +46,7 @@ pub async fn read_json_limited<T: DeserializeOwned>(request: Request, most: usiz
 }
 
 /// Requires the JSON content type to prevent CSRF: a web page can send a form or plain text to any site, but not JSON.
-fn check_kind(headers: &HeaderMap) -> Result<(), RequestError> {
+fn check_content_type(headers: &HeaderMap) -> Result<(), RequestError> {
     let kind = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
     if kind.split(';').next().unwrap_or_default().trim().eq_ignore_ascii_case("application/json") {
         return Ok(());
@@ -74,10 +74,10 @@ mod tests {
         assert!(parse_json::<Nothing>(&Bytes::new()).is_ok());
         assert!(parse_json::<Nothing>(&Bytes::from_static(b"{\"force\":true}")).is_err());
         let headers = |kind: &'static str| HeaderMap::from_iter([(header::CONTENT_TYPE, kind.parse().unwrap())]);
-        assert!(check_kind(&headers("application/json; charset=utf-8")).is_ok());
+        assert!(check_content_type(&headers("application/json; charset=utf-8")).is_ok());
         for kind in ["text/plain", "application/x-www-form-urlencoded"] {
-            assert_eq!(check_kind(&headers(kind)).unwrap_err().status, StatusCode::UNSUPPORTED_MEDIA_TYPE);
+            assert_eq!(check_content_type(&headers(kind)).unwrap_err().status, StatusCode::UNSUPPORTED_MEDIA_TYPE);
         }
-        assert!(check_kind(&HeaderMap::new()).is_err());
+        assert!(check_content_type(&HeaderMap::new()).is_err());
     }
 }

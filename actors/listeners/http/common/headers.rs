@@ -18,6 +18,6 @@ pub fn header_text<'h>(headers: &'h HeaderMap, name: &str) -> Result<Option<&'h 
 }
 
 /// Returns the value of `X-Scope-OrgID`.
-pub fn named_tenant(headers: &HeaderMap) -> Result<Option<&str>, RequestError> {
+pub fn tenant_header(headers: &HeaderMap) -> Result<Option<&str>, RequestError> {
     header_text(headers, TENANT_HEADER)
 }

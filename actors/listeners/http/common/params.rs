@@ -14,22 +14,22 @@ use crate::listeners::error::RequestError;
 
 /// Decoded parameter names and values, in request order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Params(Vec<(String, String)>);
+pub struct RequestParams(Vec<(String, String)>);
 
-impl Params {
+impl RequestParams {
     /// Parses a URL query string.
-    pub fn of_url(query: Option<&str>) -> Result<Self, RequestError> {
+    pub fn from_query(query: Option<&str>) -> Result<Self, RequestError> {
         let mut params = Self::default();
         params.add(query.unwrap_or_default())?;
         Ok(params)
     }
 
     /// Parses the URL query string and, for a POST, the form body.
-    pub async fn of(request: Request) -> Result<Self, RequestError> {
-        let (head, body) = request.into_parts();
-        let mut params = Self::of_url(head.uri.query())?;
-        if head.method == axum::http::Method::POST {
-            let body = read_form(&head.headers, body).await?;
+    pub async fn from_request(request: Request) -> Result<Self, RequestError> {
+        let (parts, body) = request.into_parts();
+        let mut params = Self::from_query(parts.uri.query())?;
+        if parts.method == axum::http::Method::POST {
+            let body = read_form(&parts.headers, body).await?;
             let form = std::str::from_utf8(&body).map_err(|_| RequestError::bad_request("the form is not UTF-8"))?;
             params.add(form)?;
         }
@@ -56,7 +56,7 @@ impl Params {
     }
 
     /// Returns true if the value of any parameter contains this text.
-    pub fn mention(&self, text: &str) -> bool {
+    pub fn any_value_contains(&self, text: &str) -> bool {
         self.0.iter().any(|(_, value)| value.contains(text))
     }
 
@@ -154,14 +154,14 @@ mod tests {
 
     #[test]
     fn names_and_values_are_decoded_and_may_repeat() {
-        let params = Params::of_url(Some("match%5B%5D=%7Ba%3D%22b%22%7D&match[]={c}&x=1+2&empty=&flag=true")).unwrap();
+        let params = RequestParams::from_query(Some("match%5B%5D=%7Ba%3D%22b%22%7D&match[]={c}&x=1+2&empty=&flag=true")).unwrap();
         assert_eq!(params.all(&["match[]", "match"]).collect::<Vec<_>>(), ["{a=\"b\"}", "{c}"]);
         assert_eq!(params.get("x"), Some("1 2"));
         assert_eq!(params.get("empty"), None);
         assert!(params.flag("flag").unwrap() && params.flag("x").is_err() && !params.flag("none").unwrap());
         assert!(params.number("x").is_err());
-        assert!(Params::of_url(Some("x=%2")).is_err());
-        assert!(Params::of_url(Some("x=%ff")).is_err());
+        assert!(RequestParams::from_query(Some("x=%2")).is_err());
+        assert!(RequestParams::from_query(Some("x=%ff")).is_err());
     }
 
     #[tokio::test]
@@ -170,24 +170,24 @@ mod tests {
             Request::post("/x?a=1").header(header::CONTENT_TYPE, kind).body(Body::from(body)).unwrap()
         };
         let form = "application/x-www-form-urlencoded; charset=UTF-8";
-        let params = Params::of(post(form, "b=2".into())).await.unwrap();
+        let params = RequestParams::from_request(post(form, "b=2".into())).await.unwrap();
         assert_eq!((params.get("a"), params.get("b")), (Some("1"), Some("2")));
         let large = "x".repeat(limits::FORM_BYTES_MAX + 1);
-        assert_eq!(Params::of(post(form, large)).await.unwrap_err().status, StatusCode::PAYLOAD_TOO_LARGE);
-        let json = Params::of(post("application/json", "{}".into())).await.unwrap_err();
+        assert_eq!(RequestParams::from_request(post(form, large)).await.unwrap_err().status, StatusCode::PAYLOAD_TOO_LARGE);
+        let json = RequestParams::from_request(post("application/json", "{}".into())).await.unwrap_err();
         assert_eq!(json.status, StatusCode::UNSUPPORTED_MEDIA_TYPE);
     }
 
     proptest! {
         #[test]
         fn arbitrary_text_never_panics(text in "\\PC{0,60}") {
-            let _ = Params::of_url(Some(&text));
+            let _ = RequestParams::from_query(Some(&text));
         }
 
         #[test]
         fn percent_encoding_round_trips(value in "\\PC{0,20}") {
             let encoded: String = value.bytes().map(|byte| format!("%{byte:02x}")).collect();
-            let params = Params::of_url(Some(&format!("v={encoded}"))).unwrap();
+            let params = RequestParams::from_query(Some(&format!("v={encoded}"))).unwrap();
             prop_assert_eq!(params.get("v").unwrap_or(""), value);
         }
     }

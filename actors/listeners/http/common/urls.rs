@@ -5,25 +5,25 @@ use millpond::id::NodeId;
 use millpond::placement::MemberState;
 
 use crate::metadata;
-use crate::site::Site;
+use crate::context::NodeContext;
 
 /// Returns a node's URL, from the address that the node announced or else from this node's configuration.
-pub fn node_url(site: &Site, node: NodeId) -> Option<String> {
-    let said = if node == site.env.node { Some(metadata::http(site)) } else { site.board.peers().http_address(node) };
-    let configured = || Some(site.config.cluster.node(node)?.http.as_str().to_owned());
+pub fn node_url(context: &NodeContext, node: NodeId) -> Option<String> {
+    let announced = if node == context.env.node { Some(metadata::http_address(context)) } else { context.state.peers().http_address(node) };
+    let configured = || Some(context.config.cluster.node(node)?.http.as_str().to_owned());
     // Use plain HTTP until TLS is mandatory, because other nodes may not support it yet.
-    let speaks_tls = site.config.node.tls.as_ref().is_some_and(|tls| tls.clients == TlsMode::Only);
-    let scheme = if speaks_tls { "https" } else { "http" };
-    said.filter(|address| !address.is_empty()).or_else(configured).map(|address| format!("{scheme}://{address}"))
+    let requires_tls = context.config.node.tls.as_ref().is_some_and(|tls| tls.clients == TlsMode::Only);
+    let scheme = if requires_tls { "https" } else { "http" };
+    announced.filter(|address| !address.is_empty()).or_else(configured).map(|address| format!("{scheme}://{address}"))
 }
 
 /// Returns the cluster's nodes with their URLs. Before the cluster has formed, returns the configured nodes.
-pub fn node_urls(site: &Site) -> Vec<(NodeId, String)> {
-    let cluster = site.board.cluster().borrow().clone();
+pub fn node_urls(context: &NodeContext) -> Vec<(NodeId, String)> {
+    let cluster = context.state.cluster().borrow().clone();
     let members = cluster.members().iter().filter(|(_, member)| member.state != MemberState::Removed);
     let mut nodes: Vec<NodeId> = members.map(|(node, _)| *node).collect();
     if nodes.is_empty() {
-        nodes = site.config.cluster.nodes.iter().map(|member| member.id).collect();
+        nodes = context.config.cluster.nodes.iter().map(|member| member.id).collect();
     }
-    nodes.into_iter().map(|node| (node, node_url(site, node).unwrap_or_default())).collect()
+    nodes.into_iter().map(|node| (node, node_url(context, node).unwrap_or_default())).collect()
 }

@@ -8,13 +8,13 @@ use hyper::body::Frame;
 use millpond::limits;
 use tokio::time::{Instant, timeout};
 
-use crate::ingest::NO_ROOM;
+use crate::ingest::REQUEST_MEMORY_FULL;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::body::drain;
-use crate::site::memory::Charge;
+use crate::context::memory::MemoryReservation;
 
 /// Reads the body of a probe. Returns no bytes if it is large or slow, as an index template may be.
-pub(super) async fn beginning(mut body: Body) -> Bytes {
+pub(super) async fn read_probe_body(mut body: Body) -> Bytes {
     let read = timeout(limits::HEADER_TIMEOUT, Limited::new(&mut body, limits::PROBE_BYTES_MAX).collect()).await;
     drain(body);
     read.ok().and_then(Result::ok).map(Collected::to_bytes).unwrap_or_default()
@@ -29,14 +29,14 @@ fn too_large() -> RequestError {
 }
 
 /// Returns the declared content length, or 0 if there is none.
-pub(super) fn announced(body: &Body) -> Result<usize, RequestError> {
+pub(super) fn declared_length(body: &Body) -> Result<usize, RequestError> {
     let Some(length) = body.size_hint().exact() else { return Ok(0) };
     usize::try_from(length).ok().filter(|length| *length <= limits::REQUEST_BYTES_MAX).ok_or_else(too_large)
 }
 
 /// Reads a whole body within its size and time limits, and reserves memory as the bytes arrive.
-pub(super) async fn read(mut body: Body, charge: &mut Charge) -> Result<Bytes, RequestError> {
-    let mut bytes = BytesMut::with_capacity(announced(&body)?);
+pub(super) async fn read(mut body: Body, charge: &mut MemoryReservation) -> Result<Bytes, RequestError> {
+    let mut bytes = BytesMut::with_capacity(declared_length(&body)?);
     let whole = async {
         while let Some(frame) = next_frame(&mut body, charge).await? {
             let broken =
@@ -47,7 +47,7 @@ pub(super) async fn read(mut body: Body, charge: &mut Charge) -> Result<Bytes, R
                 return Err(too_large());
             }
             if !charge.grow(data.len() as u64) {
-                return Err(RequestError::new(StatusCode::SERVICE_UNAVAILABLE, NO_ROOM));
+                return Err(RequestError::new(StatusCode::SERVICE_UNAVAILABLE, REQUEST_MEMORY_FULL));
             }
             bytes.extend_from_slice(&data);
         }
@@ -67,15 +67,15 @@ pub(super) async fn read(mut body: Body, charge: &mut Charge) -> Result<Bytes, R
 /// Reads the next frame. A stalled client times out, and does so sooner if it holds a lot of memory that others need.
 async fn next_frame(
     body: &mut Body,
-    charge: &Charge,
+    charge: &MemoryReservation,
 ) -> Result<Option<Result<Frame<Bytes>, axum::Error>>, RequestError> {
     let since = Instant::now();
     loop {
-        if let Ok(frame) = timeout(limits::BODY_STALL_LOOK, body.frame()).await {
+        if let Ok(frame) = timeout(limits::BODY_STALL_CHECK_INTERVAL, body.frame()).await {
             return Ok(frame);
         }
-        let (account, holds_much) = (charge.account(), charge.bytes() >= limits::BODY_STALLED_BYTES_MAX);
-        let is_short = account.left() < account.planned() / 2;
+        let (account, holds_much) = (charge.pool(), charge.bytes() >= limits::BODY_STALLED_BYTES_MAX);
+        let is_short = account.available() < account.planned() / 2;
         if since.elapsed() >= limits::BODY_IDLE_TIMEOUT || holds_much && is_short {
             return Err(RequestError::new(StatusCode::REQUEST_TIMEOUT, "the request body has stalled"));
         }
@@ -90,10 +90,10 @@ mod tests {
     use futures_util::{StreamExt, stream};
 
     use super::*;
-    use crate::site::memory::Account;
+    use crate::context::memory::MemoryPool;
 
     async fn read(body: Body) -> Result<Bytes, RequestError> {
-        super::read(body, &mut Account::new(1 << 30).charge(0).unwrap()).await
+        super::read(body, &mut MemoryPool::new(1 << 30).reserve(0).unwrap()).await
     }
 
     fn chunks(count: usize) -> Body {
@@ -103,11 +103,11 @@ mod tests {
 
     #[tokio::test]
     async fn the_size_limit_applies_before_and_while_a_body_is_read() {
-        let announces = |length| announced(&Body::from(vec![0; length]));
+        let announces = |length| declared_length(&Body::from(vec![0; length]));
         assert_eq!(announces(5), Ok(5));
         assert_eq!(announces(limits::REQUEST_BYTES_MAX), Ok(limits::REQUEST_BYTES_MAX));
         assert_eq!(announces(limits::REQUEST_BYTES_MAX + 1).unwrap_err().status, 413);
-        assert_eq!(announced(&chunks(1)), Ok(0));
+        assert_eq!(declared_length(&chunks(1)), Ok(0));
         assert_eq!(read(Body::from("hello")).await.unwrap(), "hello");
         assert_eq!(read(chunks(16)).await.unwrap().len(), limits::REQUEST_BYTES_MAX);
         assert_eq!(read(chunks(17)).await.unwrap_err().status, 413);
@@ -115,13 +115,13 @@ mod tests {
 
     #[tokio::test]
     async fn memory_is_reserved_as_a_body_arrives() {
-        let account = Account::new(3 << 20);
-        let mut charge = account.charge(0).unwrap();
+        let account = MemoryPool::new(3 << 20);
+        let mut charge = account.reserve(0).unwrap();
         let stalls = chunks(2).into_data_stream().chain(stream::pending());
         let mut reading = std::pin::pin!(super::read(Body::from_stream(stalls), &mut charge));
         assert!(futures_util::poll!(reading.as_mut()).is_pending());
         assert_eq!(account.used(), 2 << 20);
-        let refused = super::read(chunks(2), &mut account.charge(0).unwrap()).await.unwrap_err();
+        let refused = super::read(chunks(2), &mut account.reserve(0).unwrap()).await.unwrap_err();
         assert_eq!((refused.status, account.used()), (StatusCode::SERVICE_UNAVAILABLE, 2 << 20));
     }
 
@@ -139,7 +139,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_large_stalled_body_times_out_sooner_if_memory_is_short() {
         let took = async |planned: u64| {
-            let (mut charge, began) = (Account::new(planned).charge(0).unwrap(), Instant::now());
+            let (mut charge, began) = (MemoryPool::new(planned).reserve(0).unwrap(), Instant::now());
             let stalls = chunks(1).into_data_stream().chain(stream::pending());
             assert_eq!(super::read(Body::from_stream(stalls), &mut charge).await.unwrap_err().status, 408);
             began.elapsed()

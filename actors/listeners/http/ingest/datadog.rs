@@ -3,25 +3,25 @@
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
-use millpond::access::Identity;
+use millpond::access::Principal;
 use millpond::protocol::BodyKind;
 use serde_json::json;
 
 use super::request::{content, preset};
-use crate::ingest::Content;
+use crate::ingest::SubmissionContent;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::response::json as answer_json;
-use crate::listeners::ingest_handler::{IngestHandler, IngestResultRef, all_stored};
+use crate::listeners::ingest_handler::{IngestHandler, IngestResultRef, require_all_stored};
 
-pub(super) fn read(head: &Parts, who: &Identity) -> Result<Content, RequestError> {
-    content(head, who, BodyKind::Datadog, preset(head, &["service", "hostname", "ddsource", "ddtags"])?)
+pub(super) fn read(parts: &Parts, identity: &Principal) -> Result<SubmissionContent, RequestError> {
+    content(parts, identity, BodyKind::Datadog, preset(parts, &["service", "hostname", "ddsource", "ddtags"])?)
 }
 
-pub(super) fn answer(_: &Parts, landed: IngestResultRef<'_>) -> Response {
-    let Err(RequestError { status, why, .. }) = all_stored(landed) else {
+pub(super) fn respond(_: &Parts, result: IngestResultRef<'_>) -> Response {
+    let Err(RequestError { status, message, .. }) = require_all_stored(result) else {
         return answer_json(StatusCode::ACCEPTED, &json!({}));
     };
-    let error = json!({ "status": status.as_str(), "title": status.canonical_reason(), "detail": why });
+    let error = json!({ "status": status.as_str(), "title": status.canonical_reason(), "detail": message });
     answer_json(status, &json!({ "errors": [error] }))
 }
 

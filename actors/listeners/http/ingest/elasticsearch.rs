@@ -7,17 +7,17 @@ use std::fmt::Write as _;
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use millpond::access::Identity;
-use millpond::protocol::{Action, BodyKind, Fate, Item, RefusalReason};
+use millpond::access::Principal;
+use millpond::protocol::{BulkAction, BodyKind, BulkOutcome, BulkItem, RejectionReason};
 use serde_json::{Value, json};
 
 use super::request::{content, preset};
-use crate::ingest::Content;
+use crate::ingest::SubmissionContent;
 use crate::listeners::error::RequestError;
-use crate::listeners::http::common::params::{Params, decode_segment};
+use crate::listeners::http::common::params::{RequestParams, decode_segment};
 use crate::listeners::http::common::urls::node_urls;
-use crate::listeners::ingest_handler::{IngestHandler, IngestResultRef, outcome};
-use crate::site::Site;
+use crate::listeners::ingest_handler::{IngestHandler, IngestResultRef, stored_result};
+use crate::context::NodeContext;
 
 /// The version to report. Version 8 clients accept it, and version 9 clients accept the last 8.x release.
 const VERSION: &str = "8.19.0";
@@ -50,53 +50,53 @@ fn respond(status: StatusCode, body: String) -> Response {
         .into_response()
 }
 
-fn segment(head: &Parts, at: usize) -> Option<&str> {
-    head.uri.path().split('/').nth(at + 1)
+fn segment(parts: &Parts, at: usize) -> Option<&str> {
+    parts.uri.path().split('/').nth(at + 1)
 }
 
-pub(super) fn read_bulk(head: &Parts, who: &Identity) -> Result<Content, RequestError> {
-    let mut preset = preset(head, &[])?;
-    let index = segment(head, 1).and(segment(head, 0)).map(decode_segment).transpose()?;
-    preset.values.extend(index.map(|index| ("index", index.into())));
-    content(head, who, BodyKind::Bulk, preset)
+pub(super) fn read_bulk(parts: &Parts, identity: &Principal) -> Result<SubmissionContent, RequestError> {
+    let mut preset = preset(parts, &[])?;
+    let index = segment(parts, 1).and(segment(parts, 0)).map(decode_segment).transpose()?;
+    preset.defaults.extend(index.map(|index| ("index", index.into())));
+    content(parts, identity, BodyKind::Bulk, preset)
 }
 
-pub(super) fn read_document(head: &Parts, who: &Identity) -> Result<Content, RequestError> {
-    let mut preset = preset(head, &[])?;
+pub(super) fn read_document(parts: &Parts, identity: &Principal) -> Result<SubmissionContent, RequestError> {
+    let mut preset = preset(parts, &[])?;
     for (name, at) in [("index", 0), ("id", 2)] {
-        preset.values.extend(segment(head, at).map(decode_segment).transpose()?.map(|value| (name, value.into())));
+        preset.defaults.extend(segment(parts, at).map(decode_segment).transpose()?.map(|value| (name, value.into())));
     }
-    if segment(head, 1) == Some("_create") || Params::of_url(head.uri.query())?.get("op_type") == Some("create") {
-        preset.values.push(("action", "create".into()));
+    if segment(parts, 1) == Some("_create") || RequestParams::from_query(parts.uri.query())?.get("op_type") == Some("create") {
+        preset.defaults.push(("action", "create".into()));
     }
-    content(head, who, BodyKind::Document, preset)
+    content(parts, identity, BodyKind::Document, preset)
 }
 
-fn failure(RequestError { status, why, .. }: &RequestError) -> Response {
+fn failure(RequestError { status, message, .. }: &RequestError) -> Response {
     let kind = match *status {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => "security_exception",
         StatusCode::TOO_MANY_REQUESTS => "es_rejected_execution_exception",
         _ if status.is_server_error() => "unavailable_shards_exception",
         _ => "illegal_argument_exception",
     };
-    let error = json!({ "root_cause": [{ "type": kind, "reason": why }], "type": kind, "reason": why });
+    let error = json!({ "root_cause": [{ "type": kind, "reason": message }], "type": kind, "reason": message });
     respond(*status, json!({ "error": error, "status": status.as_u16() }).to_string())
 }
 
-fn items(landed: IngestResultRef<'_>) -> Result<&[Item], RequestError> {
-    outcome(landed).map(|landing| &landing.items[..])
+fn items(result: IngestResultRef<'_>) -> Result<&[BulkItem], RequestError> {
+    stored_result(result).map(|stored| &stored.items[..])
 }
 
 /// Returns an item's status, with either its result or its error type and reason.
-fn verdict(item: &Item) -> (StatusCode, Result<&'static str, (&'static str, String)>) {
-    match item.fate {
-        Fate::Accepted => (StatusCode::CREATED, Ok("created")),
-        Fate::Known if item.action != Action::Create => (StatusCode::OK, Ok("noop")),
-        Fate::Known => {
+fn item_result(item: &BulkItem) -> (StatusCode, Result<&'static str, (&'static str, String)>) {
+    match item.outcome {
+        BulkOutcome::Accepted => (StatusCode::CREATED, Ok("created")),
+        BulkOutcome::Duplicate if item.action != BulkAction::Create => (StatusCode::OK, Ok("noop")),
+        BulkOutcome::Duplicate => {
             (StatusCode::CONFLICT, Err(("version_conflict_engine_exception", "document already exists".to_owned())))
         }
-        Fate::Refused(reason) => {
-            let kind = if reason == RefusalReason::Malformed {
+        BulkOutcome::Refused(reason) => {
+            let kind = if reason == RejectionReason::Malformed {
                 "mapper_parsing_exception"
             } else {
                 "illegal_argument_exception"
@@ -107,10 +107,10 @@ fn verdict(item: &Item) -> (StatusCode, Result<&'static str, (&'static str, Stri
 }
 
 /// Formats the result of one item. No id is generated for a record that has none.
-fn written(item: &Item) -> String {
-    let (status, verdict) = verdict(item);
+fn format_item(item: &BulkItem) -> String {
+    let (status, item_result) = item_result(item);
     let (index, id) = (Value::from(item.index.as_str()), Value::from(item.id.as_ref().map_or("", |id| id.as_str())));
-    let rest = match verdict {
+    let rest = match item_result {
         Ok(result) => format!(
             r#""_version":1,"result":"{result}","_shards":{{"total":1,"successful":1,"failed":0}},"_seq_no":0,"_primary_term":1"#
         ),
@@ -120,15 +120,15 @@ fn written(item: &Item) -> String {
 }
 
 /// Fluent Bit and Vector search this response as text, so it has no whitespace and `errors` precedes `items`.
-pub(super) fn answer_bulk(_: &Parts, landed: IngestResultRef<'_>) -> Response {
-    let items = match items(landed) {
+pub(super) fn respond_bulk(_: &Parts, result: IngestResultRef<'_>) -> Response {
+    let items = match items(result) {
         Ok(items) => items,
         Err(refused) => return failure(&refused),
     };
-    let mut body = format!(r#"{{"took":0,"errors":{},"items":["#, items.iter().any(|item| verdict(item).1.is_err()));
+    let mut body = format!(r#"{{"took":0,"errors":{},"items":["#, items.iter().any(|item| item_result(item).1.is_err()));
     for same in items.chunk_by(|one, other| one == other) {
         let start = body.len();
-        let _ = write!(body, r#"{{"{}":{}}},"#, same[0].action.name(), written(&same[0]));
+        let _ = write!(body, r#"{{"{}":{}}},"#, same[0].action.name(), format_item(&same[0]));
         let one = start..body.len();
         (1..same.len()).for_each(|_| body.extend_from_within(one.clone()));
     }
@@ -136,10 +136,10 @@ pub(super) fn answer_bulk(_: &Parts, landed: IngestResultRef<'_>) -> Response {
     respond(StatusCode::OK, body + "]}")
 }
 
-pub(super) fn answer_document(head: &Parts, landed: IngestResultRef<'_>) -> Response {
-    match items(landed) {
-        Ok([item]) => respond(verdict(item).0, written(item)),
-        Ok(_) | Err(_) => answer_bulk(head, landed),
+pub(super) fn respond_document(parts: &Parts, result: IngestResultRef<'_>) -> Response {
+    match items(result) {
+        Ok([item]) => respond(item_result(item).0, format_item(item)),
+        Ok(_) | Err(_) => respond_bulk(parts, result),
     }
 }
 
@@ -159,14 +159,14 @@ pub(in crate::listeners::http) fn about() -> Response {
 
 /// Returns the node list for sniffing. Clients replace their hosts with it, so they must be able to reach each address. A client that used
 /// an address that is not a node's own came through a proxy or an alias, and gets only that address.
-fn nodes(head: &Parts, site: &Site) -> Value {
-    let urls = node_urls(site);
+fn nodes(parts: &Parts, context: &NodeContext) -> Value {
+    let urls = node_urls(context);
     let mut addresses: Vec<String> =
         urls.iter().filter_map(|(_, url)| Some(url.split_once("://")?.1.to_owned())).collect();
-    let said =
-        |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok()).filter(|value| !value.is_empty());
-    if let Some(host) = said("host") {
-        let is_tls = said("x-forwarded-proto").map_or(site.config.node.tls.is_some(), |scheme| scheme == "https");
+    let header_value =
+        |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok()).filter(|value| !value.is_empty());
+    if let Some(host) = header_value("host") {
+        let is_tls = header_value("x-forwarded-proto").map_or(context.config.node.tls.is_some(), |scheme| scheme == "https");
         let has_port = host.rsplit(']').next().is_some_and(|rest| rest.contains(':'));
         let used = if has_port { host.to_owned() } else { format!("{host}:{}", if is_tls { 443 } else { 80 }) };
         if !addresses.contains(&used) {
@@ -185,19 +185,19 @@ fn nodes(head: &Parts, site: &Site) -> Value {
     json!({ "_nodes": { "total": count, "successful": count, "failed": 0 }, "cluster_name": "millpond", "nodes": nodes })
 }
 
-pub(super) fn probe(head: &Parts, _: &[u8], intake: &IngestHandler) -> Response {
-    let name = head.uri.path().rsplit('/').next().unwrap_or_default();
+pub(super) fn probe(parts: &Parts, _: &[u8], ingest: &IngestHandler) -> Response {
+    let name = parts.uri.path().rsplit('/').next().unwrap_or_default();
     let licence = json!({ "uid": "millpond", "type": "basic", "mode": "basic", "status": "active" });
-    let body = match segment(head, 0).unwrap_or_default() {
-        "_cluster" | "_cat" => match intake.gate.ready() {
+    let body = match segment(parts, 0).unwrap_or_default() {
+        "_cluster" | "_cat" => match ingest.admission.ready() {
             Ok(()) => json!({ "cluster_name": "millpond", "status": "green", "timed_out": false }),
             Err(why) => return failure(&RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why)),
         },
-        _ if !head.method.is_safe() => json!({ "acknowledged": true }),
+        _ if !parts.method.is_safe() => json!({ "acknowledged": true }),
         "_license" | "_xpack" => {
             json!({ "license": licence, "features": { "ilm": { "available": false, "enabled": false } } })
         }
-        "_nodes" => nodes(head, &intake.site),
+        "_nodes" => nodes(parts, &ingest.context),
         "_security" => json!({ "username": "millpond", "roles": [], "enabled": true }),
         "_index_template" => {
             json!({ "index_templates": [{ "name": name, "index_template": { "index_patterns": [] } }] })
@@ -209,7 +209,7 @@ pub(super) fn probe(head: &Parts, _: &[u8], intake: &IngestHandler) -> Response 
 }
 
 /// Reports that no index exists, so that a health check with a wrong path fails. Acknowledges the creation of any index.
-pub(super) fn index(head: &Parts, _: &[u8], _: &IngestHandler) -> Response {
-    let status = if head.method == Method::HEAD { StatusCode::NOT_FOUND } else { StatusCode::OK };
-    respond(status, json!({ "acknowledged": true, "shards_acknowledged": true, "index": segment(head, 0) }).to_string())
+pub(super) fn index(parts: &Parts, _: &[u8], _: &IngestHandler) -> Response {
+    let status = if parts.method == Method::HEAD { StatusCode::NOT_FOUND } else { StatusCode::OK };
+    respond(status, json!({ "acknowledged": true, "shards_acknowledged": true, "index": segment(parts, 0) }).to_string())
 }

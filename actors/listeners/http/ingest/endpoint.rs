@@ -12,20 +12,20 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use futures_util::future::BoxFuture;
-use millpond::access::Identity;
-use millpond::protocol::{Encoding, Framing, SHARDS_HEADER};
+use millpond::access::Principal;
+use millpond::protocol::{ContentEncoding, Framing, SHARDS_HEADER};
 
-use super::body::{announced, beginning, read};
+use super::body::{declared_length, read_probe_body, read};
 use super::journald;
-use crate::ingest::{Content, Landing};
+use crate::ingest::{SubmissionContent, IngestResult};
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::body::drain;
 use crate::listeners::http::routes::Handler;
-use crate::listeners::ingest_handler::{IngestHandler, IngestResultRef, outcome};
+use crate::listeners::ingest_handler::{IngestHandler, IngestResultRef, stored_result};
 use crate::listeners::relay::Relay;
 
 /// Describes the body of a request from its URL and headers.
-pub(super) type ReadHead = fn(&Parts, &Identity) -> Result<Content, RequestError>;
+pub(super) type ReadHead = fn(&Parts, &Principal) -> Result<SubmissionContent, RequestError>;
 /// Builds the protocol's response to a result.
 pub(super) type FormatResponse = fn(&Parts, IngestResultRef<'_>) -> Response;
 
@@ -50,45 +50,45 @@ pub(super) struct IngestEndpoint {
 }
 
 impl Handler for IngestEndpoint {
-    fn call(&self, request: Request, identity: Arc<Identity>) -> BoxFuture<'_, Response> {
-        Box::pin(self.serve(request, identity))
+    fn call(&self, request: Request, principal: Arc<Principal>) -> BoxFuture<'_, Response> {
+        Box::pin(self.serve(request, principal))
     }
 
-    fn reject(&self, head: &Parts, error: RequestError) -> Response {
-        self.respond(head, Err(&error))
+    fn reject(&self, parts: &Parts, error: RequestError) -> Response {
+        self.respond(parts, Err(&error))
     }
 }
 
 impl IngestEndpoint {
-    async fn serve(&self, request: Request, identity: Arc<Identity>) -> Response {
-        let (head, body) = request.into_parts();
+    async fn serve(&self, request: Request, principal: Arc<Principal>) -> Response {
+        let (parts, body) = request.into_parts();
         let content = match self.mode {
-            Mode::Probe(probe) => return probe(&head, &beginning(body).await, &self.ingest),
-            Mode::Whole(read) => read(&head, &identity),
-            Mode::Upload(read) => match read(&head, &identity) {
-                Ok(Content::Sent { tenant, preset, retries, encoding: Encoding::Identity, .. }) => {
+            Mode::Probe(probe) => return probe(&parts, &read_probe_body(body).await, &self.ingest),
+            Mode::Whole(read) => read(&parts, &principal),
+            Mode::Upload(read) => match read(&parts, &principal) {
+                Ok(SubmissionContent::Client { tenant, preset, retries, encoding: ContentEncoding::Identity, .. }) => {
                     let (relay, mut body) =
                         (Relay::new(IngestHandler::clone(&self.ingest), Framing::Journal, &tenant, preset), body);
                     // Boxed to keep the future of every other push small. The relay updates the metrics.
                     let result = Box::pin(journald::upload(&relay, retries, &mut body)).await;
                     drain(body);
-                    return self.respond(&head, result.as_ref());
+                    return self.respond(&parts, result.as_ref());
                 }
                 compressed => compressed,
             },
         };
         let result = self.store(content, body).await;
-        let response = self.respond(&head, result.as_ref());
+        let response = self.respond(&parts, result.as_ref());
         // gRPC reports a failure with HTTP status 200.
-        let status = outcome(result.as_ref()).map_or_else(|error| error.status, |_| response.status());
-        self.ingest.count(self.protocol, status, result.as_ref().ok());
+        let status = stored_result(result.as_ref()).map_or_else(|error| error.status, |_| response.status());
+        self.ingest.record_metrics(self.protocol, status, result.as_ref().ok());
         response
     }
 
     /// Admits a request, reads its body, and waits for the result of storing it.
-    async fn store(&self, content: Result<Content, RequestError>, body: Body) -> Result<Landing, RequestError> {
+    async fn store(&self, content: Result<SubmissionContent, RequestError>, body: Body) -> Result<IngestResult, RequestError> {
         let admitted =
-            content.and_then(|content| Ok((self.ingest.paced(content)?, self.ingest.admit(announced(&body)?)?)));
+            content.and_then(|content| Ok((self.ingest.check_rate_limit(content)?, self.ingest.admit(declared_length(&body)?)?)));
         let (content, mut charge) = match admitted {
             Ok(admitted) => admitted,
             Err(refused) => {
@@ -97,15 +97,15 @@ impl IngestEndpoint {
             }
         };
         let body = read(body, &mut charge).await?;
-        Ok(self.ingest.gate.submit(content, body, charge).await)
+        Ok(self.ingest.admission.submit(content, body, charge).await)
     }
 
     /// Formats a result in the endpoint's protocol, and adds the headers that all protocols share.
-    fn respond(&self, head: &Parts, landed: IngestResultRef<'_>) -> Response {
-        let mut response = (self.format)(head, landed);
-        match outcome(landed) {
-            Ok(landing) if landing.accepted > 0 && !landing.shards.is_empty() => {
-                let shards: Vec<String> = landing.shards.iter().map(|shard| shard.0.to_string()).collect();
+    fn respond(&self, parts: &Parts, result: IngestResultRef<'_>) -> Response {
+        let mut response = (self.format)(parts, result);
+        match stored_result(result) {
+            Ok(stored) if stored.accepted > 0 && !stored.shards.is_empty() => {
+                let shards: Vec<String> = stored.shards.iter().map(|shard| shard.0.to_string()).collect();
                 response.headers_mut().insert(
                     SHARDS_HEADER,
                     shards.join(",").parse().expect("digits and commas are a valid header value"),
@@ -113,7 +113,7 @@ impl IngestEndpoint {
             }
             Ok(_) => {}
             Err(refused) => {
-                refused.advise(response.headers_mut());
+                refused.add_headers(response.headers_mut());
                 if refused.status == StatusCode::REQUEST_TIMEOUT {
                     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
                 }

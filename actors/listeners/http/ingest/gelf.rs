@@ -3,18 +3,18 @@
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse as _, Response};
-use millpond::access::Identity;
+use millpond::access::Principal;
 use millpond::protocol::BodyKind;
 
 use super::request::{content, preset};
-use crate::ingest::Content;
+use crate::ingest::SubmissionContent;
 use crate::listeners::error::RequestError;
-use crate::listeners::ingest_handler::{IngestResultRef, all_stored};
+use crate::listeners::ingest_handler::{IngestResultRef, require_all_stored};
 
-pub(super) fn read(head: &Parts, who: &Identity) -> Result<Content, RequestError> {
-    content(head, who, BodyKind::Gelf, preset(head, &[])?)
+pub(super) fn read(parts: &Parts, identity: &Principal) -> Result<SubmissionContent, RequestError> {
+    content(parts, identity, BodyKind::Gelf, preset(parts, &[])?)
 }
 
-pub(super) fn answer(_: &Parts, landed: IngestResultRef<'_>) -> Response {
-    all_stored(landed).map_or_else(RequestError::into_response, |()| StatusCode::ACCEPTED.into_response())
+pub(super) fn respond(_: &Parts, result: IngestResultRef<'_>) -> Response {
+    require_all_stored(result).map_or_else(RequestError::into_response, |()| StatusCode::ACCEPTED.into_response())
 }

@@ -9,34 +9,34 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
-use millpond::access::Identity;
+use millpond::access::Principal;
 use millpond::limits;
 use millpond::protocol::BodyKind;
 use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::request::{content, preset};
-use crate::ingest::{Content, Landing, Retries, Verdict};
+use crate::ingest::{SubmissionContent, IngestResult, RetryDetection, IngestStatus};
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::headers::header_text;
-use crate::listeners::inbox::Flush;
-use crate::listeners::ingest_handler::{IngestResultRef, outcome};
-use crate::listeners::relay::{Relay, Resent};
+use crate::listeners::stream_buffer::Flush;
+use crate::listeners::ingest_handler::{IngestResultRef, stored_result};
+use crate::listeners::relay::{Relay, ResendPolicy};
 
 const TYPE: &str = "application/vnd.fdo.journal";
 
-pub(super) fn read(head: &Parts, who: &Identity) -> Result<Content, RequestError> {
-    if !header_text(&head.headers, header::CONTENT_TYPE.as_str())?.is_some_and(|media| media.starts_with(TYPE)) {
+pub(super) fn read(parts: &Parts, identity: &Principal) -> Result<SubmissionContent, RequestError> {
+    if !header_text(&parts.headers, header::CONTENT_TYPE.as_str())?.is_some_and(|media| media.starts_with(TYPE)) {
         let why = format!("send the output of `journalctl -o export` with `Content-Type: {TYPE}`");
         return Err(RequestError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
     }
-    content(head, who, BodyKind::Journal, preset(head, &[])?)
+    content(parts, identity, BodyKind::Journal, preset(parts, &[])?)
 }
 
 /// Stores a body of any length. Reading pauses while a batch is being stored.
-pub(super) async fn upload(relay: &Relay, retries: Retries, body: &mut Body) -> Result<Landing, RequestError> {
-    let (mut inbox, mut heard) = (relay.inbox(), Instant::now());
-    let mut upload = Upload { relay, retries, all: Landing::of(Verdict::Stored) };
+pub(super) async fn upload(relay: &Relay, retries: RetryDetection, body: &mut Body) -> Result<IngestResult, RequestError> {
+    let (mut inbox, mut last_received) = (relay.inbox(), Instant::now());
+    let mut upload = Upload { relay, retries, all: IngestResult::empty(IngestStatus::Stored) };
     loop {
         let flush = match timeout(limits::UPLOAD_LINGER, body.frame()).await {
             Ok(None) => break,
@@ -49,15 +49,15 @@ pub(super) async fn upload(relay: &Relay, retries: Retries, body: &mut Body) -> 
             }
             Ok(Some(Ok(frame))) => {
                 inbox.feed(&frame.into_data().unwrap_or_default()).await?;
-                heard = Instant::now();
+                last_received = Instant::now();
                 Flush::Full
             }
-            Err(_) if heard.elapsed() < if inbox.len() > 0 { limits::BODY_TIMEOUT } else { limits::KEEP_ALIVE } => {
+            Err(_) if last_received.elapsed() < if inbox.len() > 0 { limits::BODY_TIMEOUT } else { limits::KEEP_ALIVE } => {
                 Flush::Paused
             }
             Err(_) => return Err(RequestError::new(StatusCode::REQUEST_TIMEOUT, "the request body has stalled")),
         };
-        while let Some(batch) = inbox.batch(flush).map_err(|error| relay.failed(error.into()))? {
+        while let Some(batch) = inbox.next_batch(flush).map_err(|error| relay.record_failure(error.into()))? {
             upload.store(batch.body, batch.messages).await?;
         }
     }
@@ -69,25 +69,25 @@ pub(super) async fn upload(relay: &Relay, retries: Retries, body: &mut Body) -> 
 
 struct Upload<'r> {
     relay: &'r Relay,
-    retries: Retries,
-    all: Landing,
+    retries: RetryDetection,
+    all: IngestResult,
 }
 
 impl Upload<'_> {
     async fn store(&mut self, batch: Bytes, entries: usize) -> Result<(), RequestError> {
         // The position is a hash of all batches so far, so that an identical batch later in the upload is not mistaken for a retry.
         self.retries.position = xxh3_64_with_seed(&batch, self.retries.position).max(1);
-        let landing = self.relay.store(batch, entries, Resent::Upload(self.retries.clone())).await?;
-        if !landing.is_complete() {
-            return Err(RequestError::new(StatusCode::TOO_MANY_REQUESTS, landing.refused().unwrap_or_default()));
+        let stored = self.relay.store(batch, entries, ResendPolicy::Upload(self.retries.clone())).await?;
+        if !stored.is_complete() {
+            return Err(RequestError::new(StatusCode::TOO_MANY_REQUESTS, stored.rejection_message().unwrap_or_default()));
         }
-        self.all.add(landing);
+        self.all.add(stored);
         Ok(())
     }
 }
 
-pub(super) fn answer(_: &Parts, landed: IngestResultRef<'_>) -> Response {
-    let accepted = |landing: &Landing| landing.refused().unwrap_or_else(|| "OK.".to_owned()) + "\n";
-    outcome(landed)
-        .map_or_else(RequestError::into_response, |landing| (StatusCode::ACCEPTED, accepted(landing)).into_response())
+pub(super) fn respond(_: &Parts, result: IngestResultRef<'_>) -> Response {
+    let accepted = |stored: &IngestResult| stored.rejection_message().unwrap_or_else(|| "OK.".to_owned()) + "\n";
+    stored_result(result)
+        .map_or_else(RequestError::into_response, |stored| (StatusCode::ACCEPTED, accepted(stored)).into_response())
 }

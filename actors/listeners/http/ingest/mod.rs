@@ -20,13 +20,13 @@ use millpond::protocol::BodyKind;
 use self::elasticsearch as es;
 use self::endpoint::Mode::{self, Probe, Upload, Whole};
 use self::endpoint::{FormatResponse, IngestEndpoint, ReadHead};
-use self::request::{restored, sent};
+use self::request::{restore_content, content_from_type};
 use crate::listeners::http::routes::{Handler, RequiredAccess, RouteClass, Routes};
 use crate::listeners::ingest_handler::IngestHandler;
 
-const PUSH: ReadHead = |head, who| sent(head, who, BodyKind::of_push, true);
-const RECORDS: ReadHead = |head, who| sent(head, who, BodyKind::of_records, records::stores_a_part(head));
-const RESTORE: ReadHead = |head, _| restored(&head.headers);
+const PUSH: ReadHead = |parts, identity| content_from_type(parts, identity, BodyKind::of_push, true);
+const RECORDS: ReadHead = |parts, identity| content_from_type(parts, identity, BodyKind::of_records, records::allows_partial(parts));
+const RESTORE: ReadHead = |parts, _| restore_content(&parts.headers);
 
 /// Returns the ingest routes. The busiest come first, because routes are matched in order.
 #[rustfmt::skip]
@@ -44,30 +44,30 @@ pub fn routes(ingest: IngestHandler) -> Routes {
         }
     };
 
-    add("loki", post, &["/loki/api/v1/push", "/api/prom/push"], WRITE, Whole(PUSH), |_, result| loki::answer(result));
-    add("ndjson", post, &["/api/v1/records"], WRITE, Whole(RECORDS), |_, result| records::answer(result));
-    add("restore", post, &["/api/v1/restore"], RequiredAccess::ADMIN, Whole(RESTORE), |_, result| loki::answer(result));
+    add("loki", post, &["/loki/api/v1/push", "/api/prom/push"], WRITE, Whole(PUSH), |_, result| loki::respond(result));
+    add("ndjson", post, &["/api/v1/records"], WRITE, Whole(RECORDS), |_, result| records::respond(result));
+    add("restore", post, &["/api/v1/restore"], RequiredAccess::ADMIN, Whole(RESTORE), |_, result| loki::respond(result));
 
-    add("otlp", post, &["/v1/logs", "/otlp/v1/logs"], WRITE, Whole(otlp::read), otlp::answer);
-    add("otlp-grpc", post, &[otlp::EXPORT], WRITE, Whole(otlp::read_call), otlp::answer_call);
+    add("otlp", post, &["/v1/logs", "/otlp/v1/logs"], WRITE, Whole(otlp::read), otlp::respond);
+    add("otlp-grpc", post, &[otlp::EXPORT], WRITE, Whole(otlp::read_grpc), otlp::respond_grpc);
 
     let health = &[Method::GET, Method::HEAD, Method::OPTIONS];
-    add("splunk", post, splunk::EVENTS, WRITE, Whole(splunk::read_events), splunk::answer);
-    add("splunk", post, splunk::RAW, WRITE, Whole(splunk::read_raw), splunk::answer);
-    add("splunk", post, &["/services/collector/ack"], WRITE, Probe(splunk::acks), splunk::answer);
-    add("splunk", health, splunk::HEALTH, RequiredAccess::Public, Probe(splunk::health), splunk::answer);
-    add("splunk", &[Method::OPTIONS], splunk::EVENTS, WRITE, Probe(splunk::health), splunk::answer);
+    add("splunk", post, splunk::EVENTS, WRITE, Whole(splunk::read_events), splunk::respond);
+    add("splunk", post, splunk::RAW, WRITE, Whole(splunk::read_raw), splunk::respond);
+    add("splunk", post, &["/services/collector/ack"], WRITE, Probe(splunk::acks), splunk::respond);
+    add("splunk", health, splunk::HEALTH, RequiredAccess::Public, Probe(splunk::health), splunk::respond);
+    add("splunk", &[Method::OPTIONS], splunk::EVENTS, WRITE, Probe(splunk::health), splunk::respond);
 
-    add("datadog", post, &["/api/v2/logs", "/v1/input"], WRITE, Whole(datadog::read), datadog::answer);
-    add("datadog", &[Method::GET], &["/api/v1/validate"], WRITE, Probe(datadog::validate), datadog::answer);
+    add("datadog", post, &["/api/v2/logs", "/v1/input"], WRITE, Whole(datadog::read), datadog::respond);
+    add("datadog", &[Method::GET], &["/api/v1/validate"], WRITE, Probe(datadog::validate), datadog::respond);
 
-    add("journald", post, &["/upload"], WRITE, Upload(journald::read), journald::answer);
-    add("gelf", post, &["/gelf"], WRITE, Whole(gelf::read), gelf::answer);
+    add("journald", post, &["/upload"], WRITE, Upload(journald::read), journald::respond);
+    add("gelf", post, &["/gelf"], WRITE, Whole(gelf::read), gelf::respond);
 
     let probes = &[Method::GET, Method::HEAD, Method::POST, Method::PUT];
-    add("elasticsearch", post_put, es::BULK, WRITE, Whole(es::read_bulk), es::answer_bulk);
-    add("elasticsearch", post_put, es::DOCUMENT, WRITE, Whole(es::read_document), es::answer_document);
-    add("elasticsearch", probes, es::PROBES, WRITE, Probe(es::probe), es::answer_bulk);
-    add("elasticsearch", &[Method::HEAD, Method::PUT], &["/{index}"], WRITE, Probe(es::index), es::answer_bulk);
+    add("elasticsearch", post_put, es::BULK, WRITE, Whole(es::read_bulk), es::respond_bulk);
+    add("elasticsearch", post_put, es::DOCUMENT, WRITE, Whole(es::read_document), es::respond_document);
+    add("elasticsearch", probes, es::PROBES, WRITE, Probe(es::probe), es::respond_bulk);
+    add("elasticsearch", &[Method::HEAD, Method::PUT], &["/{index}"], WRITE, Probe(es::index), es::respond_bulk);
     routes
 }

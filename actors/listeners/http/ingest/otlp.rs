@@ -12,22 +12,22 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use bytes::Bytes;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
-use millpond::access::Identity;
+use millpond::access::Principal;
 use millpond::protocol::BodyKind;
 use prost::Message;
 use serde_json::json;
 
 use super::request::{content, preset};
-use crate::ingest::{Content, Landing};
+use crate::ingest::{SubmissionContent, IngestResult};
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::headers::header_text;
 use crate::listeners::http::common::response::json as answer_json;
-use crate::listeners::ingest_handler::{IngestResultRef, outcome};
+use crate::listeners::ingest_handler::{IngestResultRef, stored_result};
 
 pub(super) const EXPORT: &str = "/opentelemetry.proto.collector.logs.v1.LogsService/Export";
 
 #[derive(Message)]
-struct Exported {
+struct ExportResponse {
     #[prost(message, optional, tag = "1")]
     partial_success: Option<PartialSuccess>,
 }
@@ -40,9 +40,9 @@ struct PartialSuccess {
     error_message: String,
 }
 
-/// `google.rpc.Status`.
+/// `google.rpc.RpcStatus`.
 #[derive(Message)]
-struct Status {
+struct RpcStatus {
     #[prost(int32, tag = "1")]
     code: i32,
     #[prost(string, tag = "2")]
@@ -67,21 +67,21 @@ struct RetryInfo {
     retry_delay: u64,
 }
 
-impl Exported {
-    fn of(landing: &Landing) -> Self {
+impl ExportResponse {
+    fn of(stored: &IngestResult) -> Self {
         // A count of zero would be read as only a warning. The number of records that an earlier attempt rejected is unknown, so it counts
         // as one.
         let rejected_log_records =
-            (landing.refusals.total() + landing.beyond.records + usize::from(landing.beyond.before)) as u64;
+            (stored.refusals.total() + stored.over_stream_limit.records + usize::from(stored.over_stream_limit.on_earlier_attempt)) as u64;
         Self {
-            partial_success: landing
-                .refused()
+            partial_success: stored
+                .rejection_message()
                 .map(|error_message| PartialSuccess { rejected_log_records, error_message }),
         }
     }
 }
 
-impl Status {
+impl RpcStatus {
     /// Maps an error to a gRPC status. RESOURCE_EXHAUSTED is not used, because some exporters always retry it and others never do.
     fn of(refused: &RequestError) -> Self {
         const INVALID_ARGUMENT: i32 = 3;
@@ -90,40 +90,40 @@ impl Status {
         const UNAVAILABLE: i32 = 14;
         const UNAUTHENTICATED: i32 = 16;
         let code = match refused.status {
-            _ if refused.may_pass() => UNAVAILABLE,
+            _ if refused.is_retryable() => UNAVAILABLE,
             StatusCode::UNAUTHORIZED => UNAUTHENTICATED,
             StatusCode::FORBIDDEN => PERMISSION_DENIED,
             StatusCode::UNSUPPORTED_MEDIA_TYPE => UNIMPLEMENTED,
             _ => INVALID_ARGUMENT,
         };
-        let details = refused.wait().map(|retry_delay| Detail {
+        let details = refused.retry_after_seconds().map(|retry_delay| Detail {
             type_url: "type.googleapis.com/google.rpc.RetryInfo".to_owned(),
             value: RetryInfo { retry_delay },
         });
-        Self { code, message: refused.why.clone(), details }
+        Self { code, message: refused.message.clone(), details }
     }
 }
 
-fn kind(head: &Parts) -> Result<BodyKind, RequestError> {
-    Ok(BodyKind::of_otlp(header_text(&head.headers, header::CONTENT_TYPE.as_str())?)?)
+fn kind(parts: &Parts) -> Result<BodyKind, RequestError> {
+    Ok(BodyKind::of_otlp(header_text(&parts.headers, header::CONTENT_TYPE.as_str())?)?)
 }
 
-pub(super) fn read(head: &Parts, who: &Identity) -> Result<Content, RequestError> {
-    content(head, who, kind(head)?, preset(head, &[])?)
+pub(super) fn read(parts: &Parts, identity: &Principal) -> Result<SubmissionContent, RequestError> {
+    content(parts, identity, kind(parts)?, preset(parts, &[])?)
 }
 
-pub(super) fn read_call(head: &Parts, who: &Identity) -> Result<Content, RequestError> {
-    content(head, who, BodyKind::OtlpGrpc, preset(head, &[])?)
+pub(super) fn read_grpc(parts: &Parts, identity: &Principal) -> Result<SubmissionContent, RequestError> {
+    content(parts, identity, BodyKind::OtlpGrpc, preset(parts, &[])?)
 }
 
 /// Responds in the encoding of the request.
-pub(super) fn answer(head: &Parts, landed: IngestResultRef<'_>) -> Response {
-    let outcome = outcome(landed).map(Exported::of);
+pub(super) fn respond(parts: &Parts, result: IngestResultRef<'_>) -> Response {
+    let outcome = stored_result(result).map(ExportResponse::of);
     let status = outcome.as_ref().map_or_else(|refused| refused.status, |_| StatusCode::OK);
     // Exporters do not retry a 408.
     let status = if status == StatusCode::REQUEST_TIMEOUT { StatusCode::SERVICE_UNAVAILABLE } else { status };
-    let outcome = outcome.map_err(|refused| Status::of(&refused));
-    if kind(head) == Ok(BodyKind::OtlpProtobuf) {
+    let outcome = outcome.map_err(|refused| RpcStatus::of(&refused));
+    if kind(parts) == Ok(BodyKind::OtlpProtobuf) {
         let body = outcome.map_or_else(|status| status.encode_to_vec(), |exported| exported.encode_to_vec());
         return (status, [(header::CONTENT_TYPE, "application/x-protobuf")], body).into_response();
     }
@@ -132,17 +132,17 @@ pub(super) fn answer(head: &Parts, landed: IngestResultRef<'_>) -> Response {
         Ok(Some(PartialSuccess { rejected_log_records: rejected, error_message })) => {
             json!({ "partialSuccess": { "rejectedLogRecords": rejected.to_string(), "errorMessage": error_message } })
         }
-        Err(Status { code, message, .. }) => json!({ "code": code, "message": message }),
+        Err(RpcStatus { code, message, .. }) => json!({ "code": code, "message": message }),
     };
     answer_json(status, &body)
 }
 
 /// Builds a gRPC response. A failure has only headers. A success has a message, followed by the status in the trailers.
-pub(super) fn answer_call(_: &Parts, landed: IngestResultRef<'_>) -> Response {
+pub(super) fn respond_grpc(_: &Parts, result: IngestResultRef<'_>) -> Response {
     let usual = [("content-type", "application/grpc"), ("grpc-accept-encoding", "gzip,deflate,zstd,snappy")];
-    let refused = match outcome(landed) {
-        Ok(landing) => {
-            let message = Exported::of(landing).encode_to_vec();
+    let refused = match stored_result(result) {
+        Ok(stored) => {
+            let message = ExportResponse::of(stored).encode_to_vec();
             let framed = [
                 &[0][..],
                 &u32::try_from(message.len()).expect("the message is only a few lines long").to_be_bytes(),
@@ -156,14 +156,14 @@ pub(super) fn answer_call(_: &Parts, landed: IngestResultRef<'_>) -> Response {
         }
         Err(refused) => refused,
     };
-    let status = Status::of(&refused);
+    let status = RpcStatus::of(&refused);
     let escape = |byte: u8| {
         if (b' '..=b'~').contains(&byte) && byte != b'%' { char::from(byte).into() } else { format!("%{byte:02X}") }
     };
-    let said = [
+    let status_headers = [
         ("grpc-status", status.code.to_string()),
         ("grpc-message", status.message.bytes().map(escape).collect()),
         ("grpc-status-details-bin", STANDARD_NO_PAD.encode(status.encode_to_vec())),
     ];
-    (usual, said).into_response()
+    (usual, status_headers).into_response()
 }

@@ -10,22 +10,22 @@
 
 use axum::http::{StatusCode, request};
 use axum::response::Response;
-use millpond::protocol::{BodyPosition, Refusal};
+use millpond::protocol::{BodyPosition, RecordRejection};
 use serde::Serialize;
 
 use crate::listeners::http::common::response::json;
-use crate::listeners::ingest_handler::{IngestResultRef, TOO_MANY_STREAMS, failure};
+use crate::listeners::ingest_handler::{IngestResultRef, TOO_MANY_STREAMS, failure_status};
 
 /// Returns true if the URL allows partial success.
-pub(super) fn stores_a_part(head: &request::Parts) -> bool {
-    head.uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "partial=true" || pair == "partial"))
+pub(super) fn allows_partial(parts: &request::Parts) -> bool {
+    parts.uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "partial=true" || pair == "partial"))
 }
 
 #[derive(Debug, Default, Serialize)]
-struct Report<'a> {
+struct RecordsResponse<'a> {
     accepted: usize,
     refused_count: usize,
-    refused: Vec<Line>,
+    refused: Vec<RejectedLine>,
     #[serde(skip_serializing_if = "is_none")]
     times_not_understood: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -33,12 +33,12 @@ struct Report<'a> {
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn is_none(count: &usize) -> bool {
+fn is_zero_count(count: &usize) -> bool {
     *count == 0
 }
 
 #[derive(Debug, Serialize)]
-struct Line {
+struct RejectedLine {
     line: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     column: Option<usize>,
@@ -46,8 +46,8 @@ struct Line {
     why: String,
 }
 
-impl From<&Refusal> for Line {
-    fn from(refusal: &Refusal) -> Self {
+impl From<&RecordRejection> for RejectedLine {
+    fn from(refusal: &RecordRejection) -> Self {
         let line = match refusal.at {
             BodyPosition::Line(line) => Some(line),
             BodyPosition::Stream(_) | BodyPosition::Entry { .. } | BodyPosition::Record(_) => None,
@@ -56,28 +56,28 @@ impl From<&Refusal> for Line {
     }
 }
 
-pub(super) fn answer(landed: IngestResultRef<'_>) -> Response {
-    let landing = match landed {
-        Ok(landing) => landing,
-        Err(refused) => return json(refused.status, &Report { error: Some(&refused.why), ..Report::default() }),
+pub(super) fn respond(result: IngestResultRef<'_>) -> Response {
+    let ingest_result = match result {
+        Ok(ingest_result) => ingest_result,
+        Err(refused) => return json(refused.status, &RecordsResponse { error: Some(&refused.message), ..RecordsResponse::default() }),
     };
-    let (status, error) = match failure(&landing.verdict) {
+    let (status, error) = match failure_status(&ingest_result.status) {
         Some((status, why)) => (status, Some(why)),
-        None if landing.accepted == 0 && landing.refused().is_some() => {
+        None if ingest_result.accepted == 0 && ingest_result.rejection_message().is_some() => {
             (StatusCode::BAD_REQUEST, Some("nothing was stored because some lines were rejected".to_owned()))
         }
         None => (StatusCode::OK, None),
     };
-    let mut refused: Vec<Line> = landing.refusals.named.iter().map(Line::from).collect();
-    if !landing.beyond.is_empty() {
-        let why = landing.beyond.to_string().trim_end().to_owned();
-        refused.push(Line { line: None, column: None, reason: TOO_MANY_STREAMS, why });
+    let mut refused: Vec<RejectedLine> = ingest_result.refusals.listed.iter().map(RejectedLine::from).collect();
+    if !ingest_result.over_stream_limit.is_empty() {
+        let why = ingest_result.over_stream_limit.to_string().trim_end().to_owned();
+        refused.push(RejectedLine { line: None, column: None, reason: TOO_MANY_STREAMS, why });
     }
-    let report = Report {
-        accepted: if error.is_none() { landing.accepted } else { 0 },
-        refused_count: landing.refusals.total() + landing.beyond.records,
+    let report = RecordsResponse {
+        accepted: if error.is_none() { ingest_result.accepted } else { 0 },
+        refused_count: ingest_result.refusals.total() + ingest_result.over_stream_limit.records,
         refused,
-        times_not_understood: landing.refusals.strange_times,
+        times_not_understood: ingest_result.refusals.invalid_timestamps,
         error: error.as_deref(),
     };
     json(status, &report)
@@ -87,17 +87,17 @@ pub(super) fn answer(landed: IngestResultRef<'_>) -> Response {
 mod tests {
     use axum::extract::Request;
     use http_body_util::BodyExt;
-    use millpond::protocol::{Acceptance, BodyKind, decode};
+    use millpond::protocol::{TimestampBounds, BodyKind, decode};
 
     use super::*;
-    use crate::ingest::{Landing, Verdict};
+    use crate::ingest::{IngestResult, IngestStatus};
 
-    async fn said(verdict: Verdict, accepted: usize, body: &'static str) -> (u16, serde_json::Value) {
-        let intake =
-            decode(BodyKind::Json, &body.into(), &Acceptance { now: 0, latest: 0, oldest: None }, &Default::default())
+    async fn status_and_json(verdict: IngestStatus, accepted: usize, body: &'static str) -> (u16, serde_json::Value) {
+        let handler =
+            decode(BodyKind::Json, &body.into(), &TimestampBounds { now: 0, latest: 0, oldest: None }, &Default::default())
                 .unwrap();
-        let landing = Landing { accepted, refusals: intake.refusals, ..Landing::of(verdict) };
-        let response = answer(Ok(&landing));
+        let ingest_result = IngestResult { accepted, refusals: handler.refusals, ..IngestResult::empty(verdict) };
+        let response = respond(Ok(&ingest_result));
         let status = response.status().as_u16();
         let body = response.into_body().collect().await.unwrap().to_bytes();
         (status, serde_json::from_slice(&body).unwrap())
@@ -105,7 +105,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_rejection_reports_its_line_and_column() {
-        let (status, report) = said(Verdict::Stored, 0, "{\"msg\":\"x\"}\n{\"msg\":x}").await;
+        let (status, report) = status_and_json(IngestStatus::Stored, 0, "{\"msg\":\"x\"}\n{\"msg\":x}").await;
         assert_eq!((status, &report["accepted"], &report["refused_count"]), (400, &0.into(), &1.into()));
         assert_eq!((&report["refused"][0]["line"], &report["refused"][0]["column"]), (&2.into(), &8.into()));
         assert_eq!(report["refused"][0]["reason"], "malformed");
@@ -114,16 +114,16 @@ mod tests {
 
     #[tokio::test]
     async fn the_response_counts_the_stored_records() {
-        let (status, report) = said(Verdict::Stored, 1, "{\"msg\":\"x\"}\nbad").await;
+        let (status, report) = status_and_json(IngestStatus::Stored, 1, "{\"msg\":\"x\"}\nbad").await;
         assert_eq!((status, &report["accepted"], &report["refused_count"]), (200, &1.into(), &1.into()));
         assert_eq!(report.get("error"), None);
-        let (status, report) = said(Verdict::TimedOut, 1, "{\"msg\":\"x\"}").await;
+        let (status, report) = status_and_json(IngestStatus::TimedOut, 1, "{\"msg\":\"x\"}").await;
         assert_eq!((status, &report["accepted"]), (504, &0.into()));
     }
 
     #[test]
     fn partial_success_needs_the_query_parameter() {
-        let asks = |uri: &str| stores_a_part(&Request::builder().uri(uri).body(()).unwrap().into_parts().0);
+        let asks = |uri: &str| allows_partial(&Request::builder().uri(uri).body(()).unwrap().into_parts().0);
         assert!(asks("/api/v1/records?x=1&partial=true"));
         assert!(!asks("/api/v1/records?partial=false"));
         assert!(!asks("/api/v1/records"));

@@ -1,15 +1,15 @@
 //! Derives the description of an ingest body (tenant, format, encoding, deduplication) from the URL and the headers.
 
 use axum::http::{HeaderMap, StatusCode, header, request};
-use millpond::access::Identity;
-use millpond::id::Key;
+use millpond::access::Principal;
+use millpond::id::IdempotencyKey;
 use millpond::limits;
-use millpond::protocol::{BodyKind, Encoding, LENIENT_HEADER, Preset, ProtocolError};
+use millpond::protocol::{BodyKind, ContentEncoding, LENIENT_HEADER, DecodeOptions, ProtocolError};
 
-use crate::ingest::{Content, Retries};
+use crate::ingest::{SubmissionContent, RetryDetection};
 use crate::listeners::error::RequestError;
-use crate::listeners::http::common::headers::{header_text, named_tenant};
-use crate::listeners::http::common::params::Params;
+use crate::listeners::http::common::headers::{header_text, tenant_header};
+use crate::listeners::http::common::params::RequestParams;
 use crate::listeners::port::PortSettings;
 
 /// Lists the fields to turn into labels, for clients that cannot add URL parameters.
@@ -20,55 +20,55 @@ const DEDUP_HEADER: &str = "x-millpond-dedup";
 const DEDUP_PARAMETER: &str = "dedup";
 
 /// Describes a body whose format is determined by its `Content-Type`.
-pub(super) fn sent(
-    head: &request::Parts,
-    identity: &Identity,
+pub(super) fn content_from_type(
+    parts: &request::Parts,
+    principal: &Principal,
     kind: impl FnOnce(Option<&str>) -> Result<BodyKind, ProtocolError>,
     partial: bool,
-) -> Result<Content, RequestError> {
-    let kind = kind(header_text(&head.headers, header::CONTENT_TYPE.as_str())?)?;
-    let lenient = switch(LENIENT_HEADER, header_text(&head.headers, LENIENT_HEADER)?)?.unwrap_or(false);
-    sent_as(head, identity, (kind, header::CONTENT_ENCODING.as_str()), partial, Preset { lenient, ..Preset::default() })
+) -> Result<SubmissionContent, RequestError> {
+    let kind = kind(header_text(&parts.headers, header::CONTENT_TYPE.as_str())?)?;
+    let lenient = parse_bool(LENIENT_HEADER, header_text(&parts.headers, LENIENT_HEADER)?)?.unwrap_or(false);
+    content_with_encoding(parts, principal, (kind, header::CONTENT_ENCODING.as_str()), partial, DecodeOptions { lenient, ..DecodeOptions::default() })
 }
 
 /// Describes a body of a known format. `encoding` is the name of the header that gives its compression.
-fn sent_as(
-    head: &request::Parts,
-    identity: &Identity,
+fn content_with_encoding(
+    parts: &request::Parts,
+    principal: &Principal,
     (kind, encoding): (BodyKind, &str),
     partial: bool,
-    preset: Preset,
-) -> Result<Content, RequestError> {
-    let headers = &head.headers;
-    let times = head.extensions.get::<PortSettings>().map(|port| port.times.clone()).unwrap_or_default();
-    Ok(Content::Sent {
-        tenant: identity.sends_for(named_tenant(headers)?)?.into(),
+    preset: DecodeOptions,
+) -> Result<SubmissionContent, RequestError> {
+    let headers = &parts.headers;
+    let times = parts.extensions.get::<PortSettings>().map(|port| port.times.clone()).unwrap_or_default();
+    Ok(SubmissionContent::Client {
+        tenant: principal.write_tenant(tenant_header(headers)?)?.into(),
         kind,
-        encoding: Encoding::from_header(header_text(headers, encoding)?)?,
-        retries: Retries { key: idempotency_key(headers)?, equal_is_new: !dedups(head)?, ..Retries::default() },
+        encoding: ContentEncoding::from_header(header_text(headers, encoding)?)?,
+        retries: RetryDetection { key: idempotency_key(headers)?, equal_is_new: !should_deduplicate(parts)?, ..RetryDetection::default() },
         partial,
-        preset: Preset { times, ..preset },
+        preset: DecodeOptions { times, ..preset },
     })
 }
 
 /// Describes a body of records from a backup. It must have an idempotency key of 32 hexadecimal digits.
-pub(super) fn restored(headers: &HeaderMap) -> Result<Content, RequestError> {
+pub(super) fn restore_content(headers: &HeaderMap) -> Result<SubmissionContent, RequestError> {
     let key = header_text(headers, KEY_HEADER)?.filter(|key| key.len() == 32);
     let key = key.and_then(|key| u128::from_str_radix(key, 16).ok());
     let why = "a restore request needs an Idempotency-Key of 32 hexadecimal digits";
     let key = key.ok_or_else(|| RequestError::new(StatusCode::BAD_REQUEST, why))?;
-    Ok(Content::Restored { key: Key(key) })
+    Ok(SubmissionContent::Restored { key: IdempotencyKey(key) })
 }
 
 /// Returns true if an identical body is treated as a retry. The URL overrides the header, and both override the listener's setting.
-fn dedups(head: &request::Parts) -> Result<bool, RequestError> {
-    let query = head.uri.query().filter(|query| query.contains(DEDUP_PARAMETER));
-    let of_url = switch(DEDUP_PARAMETER, Params::of_url(query)?.get(DEDUP_PARAMETER))?;
-    let of_header = switch(DEDUP_HEADER, header_text(&head.headers, DEDUP_HEADER)?)?;
-    Ok(of_url.or(of_header).unwrap_or(head.extensions.get::<PortSettings>().is_none_or(|port| !port.equal_is_new)))
+fn should_deduplicate(parts: &request::Parts) -> Result<bool, RequestError> {
+    let query = parts.uri.query().filter(|query| query.contains(DEDUP_PARAMETER));
+    let of_url = parse_bool(DEDUP_PARAMETER, RequestParams::from_query(query)?.get(DEDUP_PARAMETER))?;
+    let of_header = parse_bool(DEDUP_HEADER, header_text(&parts.headers, DEDUP_HEADER)?)?;
+    Ok(of_url.or(of_header).unwrap_or(parts.extensions.get::<PortSettings>().is_none_or(|port| !port.equal_is_new)))
 }
 
-fn switch(name: &str, value: Option<&str>) -> Result<Option<bool>, RequestError> {
+fn parse_bool(name: &str, value: Option<&str>) -> Result<Option<bool>, RequestError> {
     let read = |value: &str| match value.to_ascii_lowercase().as_str() {
         "true" | "on" | "1" => Ok(true),
         "false" | "off" | "0" => Ok(false),
@@ -88,9 +88,9 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, RequestError> 
 }
 
 /// Reads the defaults for all records of a request: the given URL parameters, and the `labels` parameter or header.
-pub(super) fn preset(head: &request::Parts, parameters: &[&'static str]) -> Result<Preset, RequestError> {
-    let params = Params::of_url(head.uri.query())?;
-    let labels = params.get("labels").or(header_text(&head.headers, LABELS_HEADER)?).unwrap_or_default();
+pub(super) fn preset(parts: &request::Parts, parameters: &[&'static str]) -> Result<DecodeOptions, RequestError> {
+    let params = RequestParams::from_query(parts.uri.query())?;
+    let labels = params.get("labels").or(header_text(&parts.headers, LABELS_HEADER)?).unwrap_or_default();
     let labels: Vec<String> =
         labels.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect();
     if labels.len() > limits::LABELS_MAX {
@@ -99,19 +99,19 @@ pub(super) fn preset(head: &request::Parts, parameters: &[&'static str]) -> Resu
             format!("`labels` lists more than {} fields", limits::LABELS_MAX),
         ));
     }
-    let values = parameters.iter().filter_map(|name| Some((*name, params.get(name)?.into()))).collect();
-    Ok(Preset { values, labels, ..Preset::default() })
+    let defaults = parameters.iter().filter_map(|name| Some((*name, params.get(name)?.into()))).collect();
+    Ok(DecodeOptions { defaults, labels, ..DecodeOptions::default() })
 }
 
 /// Describes a body of a known format, with partial success allowed.
 pub(super) fn content(
-    head: &request::Parts,
-    who: &Identity,
+    parts: &request::Parts,
+    identity: &Principal,
     kind: BodyKind,
-    preset: Preset,
-) -> Result<Content, RequestError> {
+    preset: DecodeOptions,
+) -> Result<SubmissionContent, RequestError> {
     let encoding = if kind == BodyKind::OtlpGrpc { "grpc-encoding" } else { header::CONTENT_ENCODING.as_str() };
-    sent_as(head, who, (kind, encoding), true, preset)
+    content_with_encoding(parts, identity, (kind, encoding), true, preset)
 }
 
 #[cfg(test)]
@@ -128,14 +128,14 @@ mod tests {
         headers
     }
 
-    fn head(pairs: &[(&'static str, &str)]) -> request::Parts {
-        let (mut head, ()) = Request::new(()).into_parts();
-        head.headers = headers(pairs);
-        head
+    fn parts(pairs: &[(&'static str, &str)]) -> request::Parts {
+        let (mut parts, ()) = Request::new(()).into_parts();
+        parts.headers = headers(pairs);
+        parts
     }
 
     fn status(pairs: &[(&'static str, &str)]) -> u16 {
-        sent(&head(pairs), &Identity::anybody(), BodyKind::of_push, true)
+        content_from_type(&parts(pairs), &Principal::anonymous_admin(), BodyKind::of_push, true)
             .map_or_else(|refused| refused.status.as_u16(), |_| 0)
     }
 
@@ -147,34 +147,34 @@ mod tests {
             ("x-scope-orgid", "team-a"),
             ("idempotency-key", "k1"),
         ];
-        let want = Content::Sent {
+        let want = SubmissionContent::Client {
             tenant: "team-a".into(),
             kind: BodyKind::LokiJson,
-            preset: Preset::default(),
-            encoding: Encoding::Gzip,
-            retries: Retries::by_key("k1".to_owned()),
+            preset: DecodeOptions::default(),
+            encoding: ContentEncoding::Gzip,
+            retries: RetryDetection::by_key("k1".to_owned()),
             partial: true,
         };
-        assert_eq!(sent(&head(&pairs), &Identity::anybody(), BodyKind::of_push, true), Ok(want));
-        let bare = Content::Sent {
+        assert_eq!(content_from_type(&parts(&pairs), &Principal::anonymous_admin(), BodyKind::of_push, true), Ok(want));
+        let bare = SubmissionContent::Client {
             tenant: "fake".into(),
             kind: BodyKind::Records,
-            preset: Preset::default(),
-            encoding: Encoding::Identity,
-            retries: Retries::default(),
+            preset: DecodeOptions::default(),
+            encoding: ContentEncoding::Identity,
+            retries: RetryDetection::default(),
             partial: false,
         };
-        assert_eq!(sent(&head(&[]), &Identity::anybody(), BodyKind::of_records, false), Ok(bare));
+        assert_eq!(content_from_type(&parts(&[]), &Principal::anonymous_admin(), BodyKind::of_records, false), Ok(bare));
     }
 
     #[test]
     fn a_restore_request_needs_a_hexadecimal_key() {
         let key = format!("{:032x}", 7);
-        assert_eq!(restored(&headers(&[("idempotency-key", &key)])), Ok(Content::Restored { key: Key(7) }));
+        assert_eq!(restore_content(&headers(&[("idempotency-key", &key)])), Ok(SubmissionContent::Restored { key: IdempotencyKey(7) }));
         for bad in ["7", "", &key.replace('7', "x"), &format!("{key}0")] {
-            assert_eq!(restored(&headers(&[("idempotency-key", bad)])).unwrap_err().status, 400, "{bad:?}");
+            assert_eq!(restore_content(&headers(&[("idempotency-key", bad)])).unwrap_err().status, 400, "{bad:?}");
         }
-        assert_eq!(restored(&headers(&[])).unwrap_err().status, 400);
+        assert_eq!(restore_content(&headers(&[])).unwrap_err().status, 400);
     }
 
     #[test]

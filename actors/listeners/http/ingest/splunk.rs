@@ -6,17 +6,17 @@ use std::hash::{BuildHasher as _, RandomState};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
-use millpond::access::Identity;
-use millpond::protocol::{BodyKind, BodyPosition, RefusalReason};
+use millpond::access::Principal;
+use millpond::protocol::{BodyKind, BodyPosition, RejectionReason};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::request::{content, preset};
-use crate::ingest::{Content, Landing};
+use crate::ingest::{SubmissionContent, IngestResult};
 use crate::listeners::error::RequestError;
-use crate::listeners::http::common::params::Params;
+use crate::listeners::http::common::params::RequestParams;
 use crate::listeners::http::common::response::json as answer_json;
-use crate::listeners::ingest_handler::{IngestHandler, IngestResultRef, outcome};
+use crate::listeners::ingest_handler::{IngestHandler, IngestResultRef, stored_result};
 
 pub(super) const EVENTS: &[&str] =
     &["/services/collector", "/services/collector/event", "/services/collector/event/1.0"];
@@ -38,69 +38,69 @@ enum Code {
     Healthy = 17,
 }
 
-fn said(code: Code, text: &str) -> Value {
+fn status_body(code: Code, text: &str) -> Value {
     json!({ "text": text, "code": code as u8 })
 }
 
-pub(super) fn read_events(head: &Parts, who: &Identity) -> Result<Content, RequestError> {
-    content(head, who, BodyKind::Splunk, preset(head, &PARAMETERS)?)
+pub(super) fn read_events(parts: &Parts, identity: &Principal) -> Result<SubmissionContent, RequestError> {
+    content(parts, identity, BodyKind::Splunk, preset(parts, &PARAMETERS)?)
 }
 
-pub(super) fn read_raw(head: &Parts, who: &Identity) -> Result<Content, RequestError> {
-    content(head, who, BodyKind::SplunkRaw, preset(head, &PARAMETERS)?)
+pub(super) fn read_raw(parts: &Parts, identity: &Principal) -> Result<SubmissionContent, RequestError> {
+    content(parts, identity, BodyKind::SplunkRaw, preset(parts, &PARAMETERS)?)
 }
 
-fn failure(head: &Parts, refused: &RequestError) -> Response {
+fn failure(parts: &Parts, refused: &RequestError) -> Response {
     let (status, code) = match refused.status {
-        StatusCode::UNAUTHORIZED if !head.headers.contains_key("authorization") => {
+        StatusCode::UNAUTHORIZED if !parts.headers.contains_key("authorization") => {
             (refused.status, Code::TokenRequired)
         }
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => (StatusCode::FORBIDDEN, Code::InvalidToken),
-        status => (status, if refused.may_pass() { Code::Busy } else { Code::InvalidFormat }),
+        status => (status, if refused.is_retryable() { Code::Busy } else { Code::InvalidFormat }),
     };
-    answer_json(status, &said(code, &refused.why))
+    answer_json(status, &status_body(code, &refused.message))
 }
 
-fn stored(head: &Parts, landing: &Landing) -> Response {
-    if let Some(why) = landing.refused() {
-        let first = landing.refusals.named.first();
-        let lacks_event = first.is_some_and(|refusal| matches!(refusal.reason, RefusalReason::Missing(_)));
-        let mut body = said(if lacks_event { Code::EventRequired } else { Code::InvalidFormat }, &why);
+fn stored(parts: &Parts, ingest_result: &IngestResult) -> Response {
+    if let Some(why) = ingest_result.rejection_message() {
+        let first = ingest_result.refusals.listed.first();
+        let lacks_event = first.is_some_and(|refusal| matches!(refusal.reason, RejectionReason::Missing(_)));
+        let mut body = status_body(if lacks_event { Code::EventRequired } else { Code::InvalidFormat }, &why);
         if let Some(BodyPosition::Record(number)) = first.map(|refusal| refusal.at) {
             body["invalid-event-number"] = (number - 1).into();
         }
         return answer_json(StatusCode::BAD_REQUEST, &body);
     }
-    if landing.accepted == 0 {
-        return answer_json(StatusCode::BAD_REQUEST, &said(Code::NoData, "No data"));
+    if ingest_result.accepted == 0 {
+        return answer_json(StatusCode::BAD_REQUEST, &status_body(Code::NoData, "No data"));
     }
-    let mut body = said(Code::Success, "Success");
-    let in_address = Params::of_url(head.uri.query()).is_ok_and(|params| params.get("channel").is_some());
-    if in_address || head.headers.contains_key("x-splunk-request-channel") {
+    let mut body = status_body(Code::Success, "Success");
+    let in_address = RequestParams::from_query(parts.uri.query()).is_ok_and(|params| params.get("channel").is_some());
+    if in_address || parts.headers.contains_key("x-splunk-request-channel") {
         // Random instead of sequential, because a channel may send to several nodes. Some clients store it in 31 bits.
         body["ackId"] = (RandomState::new().hash_one(()) >> 33).into();
     }
     answer_json(StatusCode::OK, &body)
 }
 
-pub(super) fn answer(head: &Parts, landed: IngestResultRef<'_>) -> Response {
-    outcome(landed).map_or_else(|refused| failure(head, &refused), |landing| stored(head, landing))
+pub(super) fn respond(parts: &Parts, result: IngestResultRef<'_>) -> Response {
+    stored_result(result).map_or_else(|refused| failure(parts, &refused), |ingest_result| stored(parts, ingest_result))
 }
 
-pub(super) fn acks(head: &Parts, body: &[u8], _: &IngestHandler) -> Response {
+pub(super) fn acks(parts: &Parts, body: &[u8], _: &IngestHandler) -> Response {
     #[derive(Deserialize)]
-    struct Asked {
+    struct AckRequest {
         acks: Vec<u64>,
     }
-    let Ok(Asked { acks }) = serde_json::from_slice(body) else {
-        return failure(head, &RequestError::new(StatusCode::BAD_REQUEST, "expected a body such as {\"acks\":[7]}"));
+    let Ok(AckRequest { acks }) = serde_json::from_slice(body) else {
+        return failure(parts, &RequestError::new(StatusCode::BAD_REQUEST, "expected a body such as {\"acks\":[7]}"));
     };
     answer_json(StatusCode::OK, &json!({ "acks": acks.into_iter().map(|id| (id, true)).collect::<BTreeMap<_, _>>() }))
 }
 
-pub(super) fn health(head: &Parts, _: &[u8], intake: &IngestHandler) -> Response {
-    match intake.gate.ready() {
-        Ok(()) => answer_json(StatusCode::OK, &said(Code::Healthy, "HEC is healthy")),
-        Err(why) => failure(head, &RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why)),
+pub(super) fn health(parts: &Parts, _: &[u8], ingest: &IngestHandler) -> Response {
+    match ingest.admission.ready() {
+        Ok(()) => answer_json(StatusCode::OK, &status_body(Code::Healthy, "HEC is healthy")),
+        Err(why) => failure(parts, &RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why)),
     }
 }

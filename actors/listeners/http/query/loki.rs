@@ -3,16 +3,16 @@
 use axum::extract::Request;
 use axum::response::Response;
 use millpond::query::QueryError;
-use millpond::query::plan::{Direction, Query, RangeParameters, StreamsWant};
+use millpond::query::plan::{Direction, Query, RangeParameters, StreamsResultKind};
 use millpond::query::time::parse_duration;
 
-use super::request::{Asked, INSTANT, LABELS_RANGE_DEFAULT, RANGE, RANGE_DEFAULT, answer, selectors, text, time};
-use crate::listeners::http::common::params::Params;
+use super::request::{QueryContext, INSTANT, LABELS_RANGE_DEFAULT, RANGE, RANGE_DEFAULT, run_query, selectors, query_text, time};
+use crate::listeners::http::common::params::RequestParams;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
-use crate::query::QueryGate;
+use crate::query::QueryAdmission;
 
-pub(super) fn routes(gate: QueryGate) -> Routes {
-    Routes::builder(RouteClass::Query, gate)
+pub(super) fn routes(admission: QueryAdmission) -> Routes {
+    Routes::builder(RouteClass::Query, admission)
         .get_or_post("/loki/api/v1/query_range", RequiredAccess::READ, query_range)
         .get_or_post("/loki/api/v1/query", RequiredAccess::READ, query)
         .get_or_post("/loki/api/v1/labels", RequiredAccess::READ, labels)
@@ -23,7 +23,7 @@ pub(super) fn routes(gate: QueryGate) -> Routes {
 }
 
 /// Parses `direction`, which defaults to backward.
-fn direction(params: &Params) -> Result<Direction, QueryError> {
+fn direction(params: &RequestParams) -> Result<Direction, QueryError> {
     match params.get("direction").map(str::to_ascii_lowercase).as_deref() {
         None | Some("backward") => Ok(Direction::Backward),
         Some("forward") => Ok(Direction::Forward),
@@ -35,41 +35,41 @@ fn direction(params: &Params) -> Result<Direction, QueryError> {
     }
 }
 
-async fn query_range(gate: QueryGate, request: Request) -> Response {
-    answer(&gate, RANGE, request, |asked| {
-        let (start, end) = asked.range(RANGE_DEFAULT)?;
-        if let Some(value) = asked.params.get("interval") {
+async fn query_range(admission: QueryAdmission, request: Request) -> Response {
+    run_query(&admission, RANGE, request, |context| {
+        let (start, end) = context.range(RANGE_DEFAULT)?;
+        if let Some(value) = context.params.get("interval") {
             let expected = "no interval, because all records up to the limit are returned".to_owned();
             return Err(QueryError::Parameter { name: "interval".to_owned(), value: value.to_owned(), expected });
         }
-        let step = asked.params.get("step").map(|text| parse_duration("step", text)).transpose()?;
-        let (limit, direction) = (asked.params.number("limit")?, direction(&asked.params)?);
-        Query::range(text(&asked.params), RangeParameters { start, end, step, limit, direction })
+        let step = context.params.get("step").map(|text| parse_duration("step", text)).transpose()?;
+        let (limit, direction) = (context.params.number("limit")?, direction(&context.params)?);
+        Query::range(query_text(&context.params), RangeParameters { start, end, step, limit, direction })
     })
     .await
 }
 
-async fn query(gate: QueryGate, request: Request) -> Response {
-    answer(&gate, INSTANT, request, |asked| {
-        Query::instant(text(&asked.params), time(&asked.params, "time", asked.now)?)
+async fn query(admission: QueryAdmission, request: Request) -> Response {
+    run_query(&admission, INSTANT, request, |context| {
+        Query::instant(query_text(&context.params), time(&context.params, "time", context.now)?)
     })
     .await
 }
 
-async fn labels(gate: QueryGate, request: Request) -> Response {
-    answer(&gate, "labels", request, |asked| streams(asked, StreamsWant::Names, &["query"])).await
+async fn labels(admission: QueryAdmission, request: Request) -> Response {
+    run_query(&admission, "labels", request, |context| streams(context, StreamsResultKind::Names, &["query"])).await
 }
 
-async fn values(gate: QueryGate, request: Request) -> Response {
+async fn values(admission: QueryAdmission, request: Request) -> Response {
     let name = path_param(&request, "name");
-    answer(&gate, "values", request, |asked| streams(asked, StreamsWant::Values(name), &["query"])).await
+    run_query(&admission, "values", request, |context| streams(context, StreamsResultKind::Values(name), &["query"])).await
 }
 
-async fn series(gate: QueryGate, request: Request) -> Response {
-    answer(&gate, "series", request, |asked| streams(asked, StreamsWant::Series, &["match[]", "match"])).await
+async fn series(admission: QueryAdmission, request: Request) -> Response {
+    run_query(&admission, "series", request, |context| streams(context, StreamsResultKind::Series, &["match[]", "match"])).await
 }
 
-fn streams(asked: &Asked, want: StreamsWant, names: &[&str]) -> Result<Query, QueryError> {
-    let (start, end) = asked.range(LABELS_RANGE_DEFAULT)?;
-    Query::streams(want, &selectors(&asked.params, names), start, end)
+fn streams(context: &QueryContext, want: StreamsResultKind, names: &[&str]) -> Result<Query, QueryError> {
+    let (start, end) = context.range(LABELS_RANGE_DEFAULT)?;
+    Query::streams(want, &selectors(&context.params, names), start, end)
 }

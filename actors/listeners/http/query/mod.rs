@@ -8,11 +8,11 @@ mod streaming;
 mod tail;
 
 use crate::listeners::http::routes::Routes;
-use crate::query::QueryGate;
+use crate::query::QueryAdmission;
 
-pub fn routes(gate: QueryGate) -> Routes {
-    loki::routes(gate.clone())
-        .merge(overview::routes(gate.clone()))
-        .merge(tail::routes(gate.clone()))
-        .merge(records::routes(gate))
+pub fn routes(admission: QueryAdmission) -> Routes {
+    loki::routes(admission.clone())
+        .merge(overview::routes(admission.clone()))
+        .merge(tail::routes(admission.clone()))
+        .merge(records::routes(admission))
 }

@@ -15,15 +15,15 @@ use millpond::query::plan::Query;
 use millpond::query::time::parse_duration;
 use serde_json::{Value, json};
 
-use super::request::{Asked, LABELS_RANGE_DEFAULT, RANGE_DEFAULT, answer, selectors, text};
+use super::request::{QueryContext, LABELS_RANGE_DEFAULT, RANGE_DEFAULT, run_query, selectors, query_text};
 use crate::listeners::error::RequestError;
-use crate::listeners::http::common::params::Params;
+use crate::listeners::http::common::params::RequestParams;
 use crate::listeners::http::common::response::json as answer_json;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
-use crate::query::QueryGate;
+use crate::query::QueryAdmission;
 
-pub(super) fn routes(gate: QueryGate) -> Routes {
-    Routes::builder(RouteClass::Query, gate)
+pub(super) fn routes(admission: QueryAdmission) -> Routes {
+    Routes::builder(RouteClass::Query, admission)
         .get_or_post("/loki/api/v1/index/stats", RequiredAccess::READ, stats)
         .get_or_post("/loki/api/v1/index/volume", RequiredAccess::READ, volume)
         .get_or_post("/loki/api/v1/index/volume_range", RequiredAccess::READ, volume_range)
@@ -36,25 +36,25 @@ pub(super) fn routes(gate: QueryGate) -> Routes {
         .build()
 }
 
-async fn stats(gate: QueryGate, request: Request) -> Response {
-    answer(&gate, "stats", request, |asked| {
-        let (start, end) = asked.range(RANGE_DEFAULT)?;
-        Query::stats(text(&asked.params), start, end)
+async fn stats(admission: QueryAdmission, request: Request) -> Response {
+    run_query(&admission, "stats", request, |context| {
+        let (start, end) = context.range(RANGE_DEFAULT)?;
+        Query::stats(query_text(&context.params), start, end)
     })
     .await
 }
 
-async fn volume(gate: QueryGate, request: Request) -> Response {
-    answer(&gate, "volume", request, |asked| volume_of(asked, false)).await
+async fn volume(admission: QueryAdmission, request: Request) -> Response {
+    run_query(&admission, "volume", request, |context| volume_query(context, false)).await
 }
 
-async fn volume_range(gate: QueryGate, request: Request) -> Response {
-    answer(&gate, "volume_range", request, |asked| volume_of(asked, true)).await
+async fn volume_range(admission: QueryAdmission, request: Request) -> Response {
+    run_query(&admission, "volume_range", request, |context| volume_query(context, true)).await
 }
 
-fn volume_of(asked: &Asked, ranged: bool) -> Result<Query, QueryError> {
-    let (start, end) = asked.range(RANGE_DEFAULT)?;
-    let params = &asked.params;
+fn volume_query(context: &QueryContext, ranged: bool) -> Result<Query, QueryError> {
+    let (start, end) = context.range(RANGE_DEFAULT)?;
+    let params = &context.params;
     let by_labels = match params.get("aggregateBy") {
         None | Some("series") => false,
         Some("labels") => true,
@@ -65,49 +65,49 @@ fn volume_of(asked: &Asked, ranged: bool) -> Result<Query, QueryError> {
     };
     let (limit, target) = (params.number("limit")?, params.get("targetLabels"));
     let parameters = VolumeParameters { start, end, step: step(params)?, ranged, limit, target, by_labels };
-    Query::volume(text(params), parameters)
+    Query::volume(query_text(params), parameters)
 }
 
-fn step(params: &Params) -> Result<Option<i64>, QueryError> {
+fn step(params: &RequestParams) -> Result<Option<i64>, QueryError> {
     params.get("step").map(|text| parse_duration("step", text)).transpose()
 }
 
-async fn labels(gate: QueryGate, request: Request) -> Response {
-    answer(&gate, "detected_labels", request, |asked| {
-        let (start, end) = asked.range(LABELS_RANGE_DEFAULT)?;
-        Query::detected_labels(&selectors(&asked.params, &["query"]), start, end)
+async fn labels(admission: QueryAdmission, request: Request) -> Response {
+    run_query(&admission, "detected_labels", request, |context| {
+        let (start, end) = context.range(LABELS_RANGE_DEFAULT)?;
+        Query::detected_labels(&selectors(&context.params, &["query"]), start, end)
     })
     .await
 }
 
-async fn fields(gate: QueryGate, request: Request) -> Response {
-    answer(&gate, "detected_fields", request, |asked| fields_of(asked, None)).await
+async fn fields(admission: QueryAdmission, request: Request) -> Response {
+    run_query(&admission, "detected_fields", request, |context| fields_query(context, None)).await
 }
 
-async fn values(gate: QueryGate, request: Request) -> Response {
+async fn values(admission: QueryAdmission, request: Request) -> Response {
     let name = path_param(&request, "name");
-    answer(&gate, "detected_values", request, |asked| fields_of(asked, Some(name))).await
+    run_query(&admission, "detected_values", request, |context| fields_query(context, Some(name))).await
 }
 
-fn fields_of(asked: &Asked, field: Option<String>) -> Result<Query, QueryError> {
-    let (start, end) = asked.range(RANGE_DEFAULT)?;
+fn fields_query(context: &QueryContext, field: Option<String>) -> Result<Query, QueryError> {
+    let (start, end) = context.range(RANGE_DEFAULT)?;
     let limit =
-        asked.params.number("limit")?.map_or_else(|| asked.params.number("field_limit"), |limit| Ok(Some(limit)))?;
-    let parameters = FieldParameters { start, end, line_limit: asked.params.number("line_limit")?, limit };
-    Query::detected_fields(text(&asked.params), field, parameters)
+        context.params.number("limit")?.map_or_else(|| context.params.number("field_limit"), |limit| Ok(Some(limit)))?;
+    let parameters = FieldParameters { start, end, line_limit: context.params.number("line_limit")?, limit };
+    Query::detected_fields(query_text(&context.params), field, parameters)
 }
 
-async fn patterns(gate: QueryGate, request: Request) -> Response {
-    answer(&gate, "patterns", request, |asked| {
-        let (start, end) = asked.range(RANGE_DEFAULT)?;
-        Query::patterns(text(&asked.params), start, end, step(&asked.params)?)
+async fn patterns(admission: QueryAdmission, request: Request) -> Response {
+    run_query(&admission, "patterns", request, |context| {
+        let (start, end) = context.range(RANGE_DEFAULT)?;
+        Query::patterns(query_text(&context.params), start, end, step(&context.params)?)
     })
     .await
 }
 
-async fn format_query(_: QueryGate, request: Request) -> Result<Response, RequestError> {
-    let params = Params::of(request).await?;
-    let formatted = parser::parse(text(&params))?.to_string();
+async fn format_query(_: QueryAdmission, request: Request) -> Result<Response, RequestError> {
+    let params = RequestParams::from_request(request).await?;
+    let formatted = parser::parse(query_text(&params))?.to_string();
     Ok(answer_json(StatusCode::OK, &json!({ "status": "success", "data": formatted })))
 }
 
@@ -117,14 +117,14 @@ fn duration(duration: Duration) -> String {
 }
 
 /// Returns the limits that Grafana's Logs Drilldown reads at startup. As in Loki, `0s` means no limit.
-async fn drilldown_limits(gate: QueryGate, _: Request) -> Response {
-    let site = gate.site();
-    let retention = site.config.cluster.retention.policy(site.board.shards().count());
+async fn drilldown_limits(admission: QueryAdmission, _: Request) -> Response {
+    let context = admission.context();
+    let retention = context.config.cluster.retention.policy(context.state.shards().count());
     let limits: Value = json!({
         "discover_log_levels": true,
         "discover_service_name": SERVICE_LABELS,
         "log_level_fields": ["level", "severity", "lvl"],
-        "max_entries_limit_per_query": limits::RECORDS_PER_ANSWER.1,
+        "max_entries_limit_per_query": limits::RECORDS_PER_RESULT.1,
         "max_line_size_truncate": false,
         "max_query_bytes_read": "0B",
         "max_query_length": "0s",
@@ -138,6 +138,6 @@ async fn drilldown_limits(gate: QueryGate, _: Request) -> Response {
         "volume_enabled": true,
         "volume_max_series": limits::VOLUME_SERIES.1,
     });
-    let body = json!({ "limits": limits, "pattern_ingester_enabled": true, "version": site.build.version });
+    let body = json!({ "limits": limits, "pattern_ingester_enabled": true, "version": context.build.version });
     answer_json(StatusCode::OK, &body)
 }

@@ -10,45 +10,45 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use millpond::limits;
 use millpond::query::QueryError;
-use millpond::query::answer::{offsets_json, offsets_ndjson};
-use millpond::query::merge::{AnswerRecord, records as answer_records};
-use millpond::query::partial::{Found, FoundRecords, Partial};
+use millpond::query::responses::{offsets_json, offsets_ndjson};
+use millpond::query::merge::{ResultRecord, records as answer_records};
+use millpond::query::partial::{PartialData, PartialRecords, PartialResult};
 use millpond::query::plan::OffsetQuery;
 use tokio::time::Instant;
 
 use super::request::scope;
 use super::streaming;
 use crate::listeners::error::RequestError;
-use crate::listeners::http::common::params::{Params, parse_shard};
+use crate::listeners::http::common::params::{RequestParams, parse_shard};
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
 use crate::query::metrics::QueryMetrics;
-use crate::query::{Page, QueryGate, Source};
+use crate::query::{RecordPage, QueryAdmission, ReadSource};
 
 const LIMIT_DEFAULT: u64 = 1_000;
 
-pub(super) fn routes(gate: QueryGate) -> Routes {
-    Routes::builder(RouteClass::Query, gate)
+pub(super) fn routes(admission: QueryAdmission) -> Routes {
+    Routes::builder(RouteClass::Query, admission)
         .get("/api/v1/shards/{shard}/records", RequiredAccess::READ, records)
         .build()
 }
 
-async fn records(gate: QueryGate, request: Request) -> Response {
+async fn records(admission: QueryAdmission, request: Request) -> Response {
     let shard = path_param(&request, "shard");
     let began = Instant::now();
     let whole = wants_one_object(request.headers());
     let read = async {
-        let scope = scope(&gate, &request)?;
-        let params = Params::of(request).await?;
-        let shards = gate.site().board.shards().count();
+        let scope = scope(&admission, &request)?;
+        let params = RequestParams::from_request(request).await?;
+        let shards = admission.context().state.shards().count();
         let shard = parse_shard(&shard, shards).map_err(|why| RequestError::new(StatusCode::NOT_FOUND, why))?;
         let (query, source) = plan(&params)?;
-        gate.records(shard, query, source, scope).await.map_err(RequestError::from)
+        admission.records(shard, query, source, scope).await.map_err(RequestError::from)
     };
     let response = match read.await {
-        Ok(page) => answer(page, whole),
+        Ok(page) => page_response(page, whole),
         Err(refused) => refused.into_response(),
     };
-    gate.site().metrics.of::<QueryMetrics>().queried("records", response.status().as_u16(), began.elapsed());
+    admission.context().metrics.of::<QueryMetrics>().queried("records", response.status().as_u16(), began.elapsed());
     response
 }
 
@@ -57,7 +57,7 @@ fn wants_one_object(headers: &HeaderMap) -> bool {
     accept.split(',').any(|kind| kind.split(';').next().unwrap_or("").trim() == "application/json")
 }
 
-fn plan(params: &Params) -> Result<(OffsetQuery, Source), QueryError> {
+fn plan(params: &RequestParams) -> Result<(OffsetQuery, ReadSource), QueryError> {
     let limit = params.number("limit")?.unwrap_or(LIMIT_DEFAULT);
     let most = limits::RECORDS_BY_OFFSET_MAX;
     if limit == 0 || limit > most as u64 {
@@ -65,8 +65,8 @@ fn plan(params: &Params) -> Result<(OffsetQuery, Source), QueryError> {
     }
     let limit = u32::try_from(limit).expect("at most RECORDS_BY_OFFSET_MAX");
     let source = match params.get("source") {
-        None | Some("leader") => Source::Leader,
-        Some("local") => Source::Local,
+        None | Some("leader") => ReadSource::Leader,
+        Some("local") => ReadSource::Local,
         Some(value) => {
             let expected = "leader or local".to_owned();
             return Err(QueryError::Parameter { name: "source".to_owned(), value: value.to_owned(), expected });
@@ -75,13 +75,13 @@ fn plan(params: &Params) -> Result<(OffsetQuery, Source), QueryError> {
     Ok((OffsetQuery { logs: None, from: params.number("from")?, limit }, source))
 }
 
-fn answer(page: Page, whole: bool) -> Response {
+fn page_response(page: RecordPage, whole: bool) -> Response {
     let (shard, end) = (page.partial().shard, page.partial().end);
-    let Found::Records(FoundRecords { next, .. }) = page.partial().found else {
+    let PartialData::Records(PartialRecords { next, .. }) = page.partial().found else {
         let why = "the shard returned the wrong kind of result".to_owned();
         return RequestError::from(QueryError::Unavailable { shard, why }).into_response();
     };
-    let reply = page.answered(|partial| {
+    let reply = page.into_reply(|partial| {
         let records = records_of(partial);
         if whole { offsets_json(shard, records, next, end) } else { offsets_ndjson(records) }
     });
@@ -94,9 +94,9 @@ fn answer(page: Page, whole: bool) -> Response {
     response
 }
 
-fn records_of(partial: Partial) -> Vec<AnswerRecord> {
-    let Partial { shard, found, .. } = partial;
-    if let Found::Records(found) = found { answer_records(shard, found) } else { Vec::new() }
+fn records_of(partial: PartialResult) -> Vec<ResultRecord> {
+    let PartialResult { shard, found, .. } = partial;
+    if let PartialData::Records(found) = found { answer_records(shard, found) } else { Vec::new() }
 }
 
 #[cfg(test)]
@@ -105,11 +105,11 @@ mod tests {
 
     #[test]
     fn parameters_have_defaults_and_bounds() {
-        let plan = |query: &str| plan(&Params::of_url(Some(query)).unwrap());
+        let plan = |query: &str| plan(&RequestParams::from_query(Some(query)).unwrap());
         let (query, source) = plan("").unwrap();
-        assert_eq!((query.from, query.limit, source), (None, 1_000, Source::Leader));
+        assert_eq!((query.from, query.limit, source), (None, 1_000, ReadSource::Leader));
         let (query, source) = plan("from=7&limit=5000&source=local").unwrap();
-        assert_eq!((query.from, query.limit, source), (Some(7), 5_000, Source::Local));
+        assert_eq!((query.from, query.limit, source), (Some(7), 5_000, ReadSource::Local));
         for wrong in ["limit=0", "limit=99999999", "from=-1", "source=elsewhere"] {
             assert!(plan(wrong).is_err(), "{wrong}");
         }

@@ -7,22 +7,22 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use millpond::access::AccessError;
-use millpond::id::Level;
+use millpond::id::ClusterVersion;
 use millpond::query::QueryError;
-use millpond::query::answer::Encoding;
+use millpond::query::responses::LabelEncoding;
 use millpond::query::plan::Query;
 use millpond::query::tenant_label::TENANT_LABEL;
 use millpond::query::time::{parse_duration, parse_time};
-use millpond::retention::Hidden;
+use millpond::retention::HiddenRecords;
 use tokio::time::Instant;
 
 use super::streaming;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::auth::caller_identity;
-use crate::listeners::http::common::headers::named_tenant;
-use crate::listeners::http::common::params::{Params, decode_segment};
+use crate::listeners::http::common::headers::tenant_header;
+use crate::listeners::http::common::params::{RequestParams, decode_segment};
 use crate::query::metrics::QueryMetrics;
-use crate::query::{QueryGate, Question, Scope};
+use crate::query::{QueryAdmission, QueryRequest, QueryScope};
 
 /// Selects the encoding of structured metadata in the response.
 const FLAGS_HEADER: &str = "x-loki-response-encoding-flags";
@@ -36,49 +36,49 @@ pub(super) const RANGE_DEFAULT: Duration = Duration::from_secs(3_600);
 pub(super) const LABELS_RANGE_DEFAULT: Duration = Duration::from_secs(6 * 3_600);
 
 /// The tenant scope, parameters and options of a query request.
-pub(super) struct Asked {
-    scope: Scope,
-    encoding: Encoding,
-    pub(super) params: Params,
+pub(super) struct QueryContext {
+    scope: QueryScope,
+    encoding: LabelEncoding,
+    pub(super) params: RequestParams,
     pub(super) now: i64,
 }
 
-impl Asked {
-    async fn of(gate: &QueryGate, request: Request) -> Result<Self, RequestError> {
-        let scope = scope(gate, &request)?;
+impl QueryContext {
+    async fn from_request(admission: &QueryAdmission, request: Request) -> Result<Self, RequestError> {
+        let scope = scope(admission, &request)?;
         let encoding = encoding(request.headers());
         let in_path = decode_segment(request.uri().path()).is_ok_and(|path| path.contains(TENANT_LABEL));
-        let params = Params::of(request).await?;
-        if in_path || params.mention(TENANT_LABEL) {
+        let params = RequestParams::from_request(request).await?;
+        if in_path || params.any_value_contains(TENANT_LABEL) {
             require_tenant_label(&scope)?;
         }
-        Ok(Self { scope, encoding, params, now: gate.site().env.clock.now() })
+        Ok(Self { scope, encoding, params, now: admission.context().env.clock.now() })
     }
 
     /// Returns the start and end time. `end` defaults to now, and `start` to `since` or `default` before the end.
     pub(super) fn range(&self, default: Duration) -> Result<(i64, i64), QueryError> {
         let end = time(&self.params, "end", self.now)?;
         let default = i64::try_from(default.as_nanos()).unwrap_or(i64::MAX);
-        let since = self.params.get("since").map_or(Ok(default), |text| parse_duration("since", text))?;
+        let since = self.params.get("since").map_or(Ok(default), |query_text| parse_duration("since", query_text))?;
         Ok((time(&self.params, "start", end.saturating_sub(since))?, end))
     }
 }
 
 /// Returns the tenants and streams that a request may read.
-pub(super) fn scope(gate: &QueryGate, request: &Request) -> Result<Scope, RequestError> {
-    let identity = caller_identity(request)?;
-    let tenant = identity.asks_of(named_tenant(request.headers())?)?;
-    let (unseen, level) = (Hidden::but(&identity.grant.matchers), gate.site().board.cluster().version());
-    let scope = Scope { who: Arc::clone(&identity.name), tenant: tenant.map(Into::into), unseen, tenant_label: false };
-    if scope.has_several_tenants() && level < Level::ACCESS {
+pub(super) fn scope(admission: &QueryAdmission, request: &Request) -> Result<QueryScope, RequestError> {
+    let principal = caller_identity(request)?;
+    let tenant = principal.query_tenants(tenant_header(request.headers())?)?;
+    let (restrictions, cluster_version) = (HiddenRecords::all_except(&principal.grant.matchers), admission.context().state.cluster().version());
+    let scope = QueryScope { principal: Arc::clone(&principal.name), tenant: tenant.map(Into::into), restrictions, tenant_label: false };
+    if scope.has_several_tenants() && cluster_version < ClusterVersion::ACCESS {
         let why = "queries across several tenants are available after `millpond upgrade finish`";
         return Err(RequestError::new(StatusCode::CONFLICT, why));
     }
-    Ok(Scope { tenant_label: scope.has_several_tenants() && level >= Level::TENANT_LABEL, ..scope })
+    Ok(QueryScope { tenant_label: scope.has_several_tenants() && cluster_version >= ClusterVersion::TENANT_LABEL, ..scope })
 }
 
 /// Checks a request that mentions the tenant label. During an upgrade, shards do not add the label, so the result would be wrong.
-pub(super) fn require_tenant_label(scope: &Scope) -> Result<(), RequestError> {
+pub(super) fn require_tenant_label(scope: &QueryScope) -> Result<(), RequestError> {
     if scope.has_several_tenants() && !scope.tenant_label {
         let why = format!("the label `{TENANT_LABEL}` is available after `millpond upgrade finish`");
         return Err(RequestError::new(StatusCode::CONFLICT, why));
@@ -86,64 +86,64 @@ pub(super) fn require_tenant_label(scope: &Scope) -> Result<(), RequestError> {
     Ok(())
 }
 
-pub(super) fn time(params: &Params, name: &str, default: i64) -> Result<i64, QueryError> {
-    params.get(name).map_or(Ok(default), |text| parse_time(name, text))
+pub(super) fn time(params: &RequestParams, name: &str, default: i64) -> Result<i64, QueryError> {
+    params.get(name).map_or(Ok(default), |query_text| parse_time(name, query_text))
 }
 
 /// Returns the metadata encoding that the client requested.
-pub(super) fn encoding(headers: &HeaderMap) -> Encoding {
+pub(super) fn encoding(headers: &HeaderMap) -> LabelEncoding {
     let flags = headers.get_all(FLAGS_HEADER).iter().filter_map(|value| value.to_str().ok());
     let categorize = flags.flat_map(|flags| flags.split(',')).any(|flag| flag.trim() == CATEGORIZE);
-    if categorize { Encoding::Categorized } else { Encoding::Folded }
+    if categorize { LabelEncoding::Categorized } else { LabelEncoding::Folded }
 }
 
 /// Returns the `query` parameter. A missing one is returned as empty, which the parser rejects.
-pub(super) fn text(params: &Params) -> &str {
+pub(super) fn query_text(params: &RequestParams) -> &str {
     params.get("query").unwrap_or("")
 }
 
 /// Returns the stream selectors of a request. Returns none if one of them is `{}`, which selects every stream and which clients send before
 /// the user has chosen a label.
-pub(super) fn selectors<'a>(params: &'a Params, names: &[&str]) -> Vec<&'a str> {
-    let selects_all = |text: &str| text.chars().filter(|c| !c.is_whitespace()).eq("{}".chars());
+pub(super) fn selectors<'a>(params: &'a RequestParams, names: &[&str]) -> Vec<&'a str> {
+    let selects_all = |query_text: &str| query_text.chars().filter(|c| !c.is_whitespace()).eq("{}".chars());
     if params.all(names).any(selects_all) { Vec::new() } else { params.all(names).collect() }
 }
 
 /// Records a query's metrics when dropped. If the client disconnected first, the status is 499, as in Nginx and Loki.
-struct Leaving<'a> {
-    gate: &'a QueryGate,
+struct QueryMetricsGuard<'a> {
+    admission: &'a QueryAdmission,
     kind: &'static str,
     began: Instant,
     status: u16,
 }
 
-const CLIENT_LEFT: u16 = 499;
+const CLIENT_CLOSED_REQUEST: u16 = 499;
 
-impl Drop for Leaving<'_> {
+impl Drop for QueryMetricsGuard<'_> {
     fn drop(&mut self) {
-        self.gate.site().metrics.of::<QueryMetrics>().queried(self.kind, self.status, self.began.elapsed());
+        self.admission.context().metrics.of::<QueryMetrics>().queried(self.kind, self.status, self.began.elapsed());
     }
 }
 
 /// Builds a query with `plan`, runs it, and records its metrics.
-pub(super) async fn answer(
-    gate: &QueryGate,
+pub(super) async fn run_query(
+    admission: &QueryAdmission,
     kind: &'static str,
     request: Request,
-    plan: impl FnOnce(&Asked) -> Result<Query, QueryError>,
+    plan: impl FnOnce(&QueryContext) -> Result<Query, QueryError>,
 ) -> Response {
-    let mut leaving = Leaving { gate, kind, began: Instant::now(), status: CLIENT_LEFT };
+    let mut guard = QueryMetricsGuard { admission, kind, began: Instant::now(), status: CLIENT_CLOSED_REQUEST };
     let asked = async {
-        let asked = Asked::of(gate, request).await?;
+        let asked = QueryContext::from_request(admission, request).await?;
         let query = plan(&asked)?;
         let partial = asked.params.flag("partial")?;
         // The other response formats have no field for an explanation.
         let explain = matches!(kind, RANGE | INSTANT) && asked.params.flag("explain")?;
-        if explain && asked.scope.is_narrowed() {
-            return Err(AccessError::Narrowed { name: asked.scope.who.to_string() }.into());
+        if explain && asked.scope.is_restricted() {
+            return Err(AccessError::LimitedToSomeStreams { name: asked.scope.principal.to_string() }.into());
         }
-        let question = Question { query, scope: asked.scope, partial, encoding: asked.encoding, explain };
-        gate.ask(question).await.map_err(RequestError::from)
+        let question = QueryRequest { query, scope: asked.scope, partial, encoding: asked.encoding, explain };
+        admission.query(question).await.map_err(RequestError::from)
     };
     let response = match asked.await {
         Ok(reply) => {
@@ -154,7 +154,7 @@ pub(super) async fn answer(
         }
         Err(refused) => refused.into_response(),
     };
-    leaving.status = response.status().as_u16();
+    guard.status = response.status().as_u16();
     response
 }
 
@@ -164,8 +164,8 @@ mod tests {
 
     #[test]
     fn an_empty_selector_selects_every_stream() {
-        let chosen = |text: &str| {
-            let params = Params::of_url(Some(text)).unwrap();
+        let chosen = |query_text: &str| {
+            let params = RequestParams::from_query(Some(query_text)).unwrap();
             selectors(&params, &["match[]"]).into_iter().map(str::to_owned).collect::<Vec<_>>()
         };
         assert_eq!(chosen("match[]=%7Ba%3D%22b%22%7D"), [r#"{a="b"}"#]);

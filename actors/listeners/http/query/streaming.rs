@@ -14,56 +14,56 @@ use millpond::limits;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
-use crate::query::{Reply, Rest};
+use crate::query::{QueryReply, RemainingReply};
 
-pub(super) fn body(reply: Reply) -> Body {
+pub(super) fn body(reply: QueryReply) -> Body {
     let Some(rest) = reply.rest else { return Body::from(reply.first) };
-    let taken = Instant::now();
-    let sending = Arc::new(Mutex::new(Sending { first: Some(reply.first), rest: Some(rest), taken }));
+    let last_read = Instant::now();
+    let sending = Arc::new(Mutex::new(PendingResult { first: Some(reply.first), rest: Some(rest), last_read }));
     let watch = tokio::spawn(watch(Arc::clone(&sending)));
-    Body::new(Pieces { sending, watch })
+    Body::new(ResultBody { sending, watch })
 }
 
 /// The unsent part of a result.
-struct Sending {
+struct PendingResult {
     first: Option<Bytes>,
     /// `None` once the client has timed out.
-    rest: Option<Rest>,
+    rest: Option<RemainingReply>,
     /// The time at which the client last read a chunk.
-    taken: Instant,
+    last_read: Instant,
 }
 
-fn locked(sending: &Mutex<Sending>) -> MutexGuard<'_, Sending> {
+fn locked(sending: &Mutex<PendingResult>) -> MutexGuard<'_, PendingResult> {
     sending.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Frees a result that its client is not reading. The timeout is shorter if other queries are waiting for memory.
-async fn watch(sending: Arc<Mutex<Sending>>) {
+async fn watch(sending: Arc<Mutex<PendingResult>>) {
     loop {
         let slow_at = {
             let mut sending = locked(&sending);
             let Some(rest) = &sending.rest else { return };
             let patience =
-                if rest.is_in_demand() { limits::ANSWER_SLOW_AFTER_SHORT } else { limits::ANSWER_SLOW_AFTER };
-            if sending.taken.elapsed() >= patience {
+                if rest.has_memory_pressure() { limits::RESPONSE_STALL_TIMEOUT_LOW_MEMORY } else { limits::RESPONSE_STALL_TIMEOUT };
+            if sending.last_read.elapsed() >= patience {
                 tracing::warn!(?patience, "disconnecting a client that stopped reading its query result");
                 (sending.first, sending.rest) = (None, None);
                 return;
             }
-            sending.taken + patience
+            sending.last_read + patience
         };
         // Wake up early, because other queries may start waiting for memory.
-        sleep_until(slow_at.min(Instant::now() + limits::ANSWER_SLOW_AFTER_SHORT)).await;
+        sleep_until(slow_at.min(Instant::now() + limits::RESPONSE_STALL_TIMEOUT_LOW_MEMORY)).await;
     }
 }
 
 /// A response body that yields the chunks of a result.
-struct Pieces {
-    sending: Arc<Mutex<Sending>>,
+struct ResultBody {
+    sending: Arc<Mutex<PendingResult>>,
     watch: JoinHandle<()>,
 }
 
-impl Drop for Pieces {
+impl Drop for ResultBody {
     fn drop(&mut self) {
         self.watch.abort();
         locked(&self.sending).rest = None;
@@ -73,19 +73,19 @@ impl Drop for Pieces {
 /// Aborts the connection of a client that stopped reading.
 #[derive(Debug, thiserror::Error)]
 #[error("the client stopped reading the query result")]
-struct TooSlow;
+struct SlowClientError;
 
-impl hyper::body::Body for Pieces {
+impl hyper::body::Body for ResultBody {
     type Data = Bytes;
-    type Error = TooSlow;
+    type Error = SlowClientError;
 
-    fn poll_frame(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, TooSlow>>> {
+    fn poll_frame(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, SlowClientError>>> {
         let mut sending = locked(&self.sending);
-        sending.taken = Instant::now();
+        sending.last_read = Instant::now();
         let piece = match (sending.first.take(), &mut sending.rest) {
             (Some(first), _) => Some(Ok(first)),
-            (None, Some(rest)) => rest.next_piece().map(Ok),
-            (None, None) => Some(Err(TooSlow)),
+            (None, Some(rest)) => rest.next_chunk().map(Ok),
+            (None, None) => Some(Err(SlowClientError)),
         };
         Poll::Ready(piece.map(|piece| piece.map(Frame::data)))
     }

@@ -8,46 +8,46 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::{StreamExt as _, stream};
 use millpond::query::QueryError;
-use millpond::query::answer::tail_frame;
+use millpond::query::responses::tail_frame;
 use millpond::query::ast::Expr;
 use millpond::query::plan;
 use millpond::query::tenant_label::TENANT_LABEL;
 use millpond::query::time::parse_time;
 
-use super::request::{encoding, require_tenant_label, scope, text};
+use super::request::{encoding, require_tenant_label, scope, query_text};
 use crate::listeners::error::RequestError;
-use crate::listeners::http::common::params::Params;
+use crate::listeners::http::common::params::RequestParams;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
 use crate::listeners::http::websocket::PendingWebSocket;
 use crate::query::metrics::QueryMetrics;
-use crate::query::{QueryGate, TailQuestion};
+use crate::query::{QueryAdmission, TailRequest};
 
 /// The default start of a tail, as a duration before now.
 const START_DEFAULT: Duration = Duration::from_secs(3_600);
 /// Loki's maximum for `delay_for`. Millpond validates the parameter but needs no delay.
 const DELAY_MAX: Duration = Duration::from_secs(5);
 
-pub(super) fn routes(gate: QueryGate) -> Routes {
-    Routes::builder(RouteClass::Query, gate).get("/loki/api/v1/tail", RequiredAccess::READ, tail).build()
+pub(super) fn routes(admission: QueryAdmission) -> Routes {
+    Routes::builder(RouteClass::Query, admission).get("/loki/api/v1/tail", RequiredAccess::READ, tail).build()
 }
 
-async fn tail(gate: QueryGate, mut request: Request) -> Result<Response, RequestError> {
-    let question = question(&gate, &request)?;
+async fn tail(admission: QueryAdmission, mut request: Request) -> Result<Response, RequestError> {
+    let tail_request = tail_request(&admission, &request)?;
     let encoding = encoding(request.headers());
-    let opening = PendingWebSocket::of(&mut request, "a tail").await?;
-    let frames = stream::unfold(gate.tail(question).await?, move |mut tail| async move {
+    let websocket = PendingWebSocket::from_request(&mut request, "a tail").await?;
+    let frames = stream::unfold(admission.tail(tail_request).await?, move |mut tail| async move {
         let frame = tail.next().await.map(|records| Message::Text(tail_frame(&records, encoding).into()));
         Some((frame.map_err(|error| error.to_string()), tail))
     });
-    Ok(opening.send(frames.boxed(), gate.site().metrics.of::<QueryMetrics>().track_tail()))
+    Ok(websocket.send(frames.boxed(), admission.context().metrics.of::<QueryMetrics>().track_tail()))
 }
 
-fn question(gate: &QueryGate, request: &Request) -> Result<TailQuestion, RequestError> {
-    let params = Params::of_url(request.uri().query())?;
-    let Expr::Logs(logs) = plan::parse(text(&params))? else {
+fn tail_request(admission: &QueryAdmission, request: &Request) -> Result<TailRequest, RequestError> {
+    let params = RequestParams::from_query(request.uri().query())?;
+    let Expr::Logs(logs) = plan::parse(query_text(&params))? else {
         return Err(RequestError::new(StatusCode::BAD_REQUEST, "a tail needs a log query, not a metric query"));
     };
-    let now = gate.site().env.clock.now();
+    let now = admission.context().env.clock.now();
     let back = i64::try_from(START_DEFAULT.as_nanos()).unwrap_or(i64::MAX);
     let start = params.get("start").map_or(Ok(now.saturating_sub(back)), |start| parse_time("start", start))?;
     let limit = plan::limit(params.number("limit")?)?;
@@ -58,9 +58,9 @@ fn question(gate: &QueryGate, request: &Request) -> Result<TailQuestion, Request
         let error = QueryError::Parameter { name: "delay_for".to_owned(), value: delay.to_string(), expected };
         return Err(error.into());
     }
-    let scope = scope(gate, request)?;
-    if params.mention(TENANT_LABEL) {
+    let scope = scope(admission, request)?;
+    if params.any_value_contains(TENANT_LABEL) {
         require_tenant_label(&scope)?;
     }
-    Ok(TailQuestion { scope, logs, start, limit })
+    Ok(TailRequest { scope, logs, start, limit })
 }

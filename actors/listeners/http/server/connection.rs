@@ -19,68 +19,68 @@ use tokio::net::tcp::OwnedReadHalf;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::progress::{Asking, Overstay};
+use super::timeouts::{PendingRequest, ConnectionTimeout};
 use super::service::HttpService;
 use super::socket::{ClientSocket, SharedSocket, Slot};
 use crate::listeners::http::auth::ConnectionInfo;
-use crate::tls::{self, Tls, Wire};
+use crate::tls::{self, Tls, MaybeTlsStream};
 
 /// The response to a client that does not finish its headers in time.
-const TOO_SLOW: &[u8] =
+const HEADERS_TIMED_OUT: &[u8] =
     b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\ncontent-type: text/plain\r\ncontent-length: 41\r\n\r\n\
 the headers did not arrive within 10 s.\r\n";
 /// The response to a plaintext client if TLS is mandatory.
-const SPEAKS_PLAIN: &[u8] =
+const TLS_REQUIRED: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: text/plain\r\ncontent-length: 61\r\n\r\n\
 this node accepts only TLS: use https:// instead of http://\r\n";
 
 /// The start of the HTTP/2 preface, which gRPC clients send without TLS.
-const HTTP2_BEGINS: &[u8; 3] = b"PRI";
+const HTTP2_PREFACE_START: &[u8; 3] = b"PRI";
 
 impl ClientSocket {
     /// Performs the TLS handshake if the client starts one. Returns the connection and whether it uses HTTP/2, or `None` if it has ended.
-    async fn greet(
+    async fn handshake(
         &self,
         stream: SharedSocket,
         tls: Option<&Tls>,
-        entrance: &HttpService,
+        http: &HttpService,
         closing: &mut watch::Receiver<bool>,
-    ) -> Option<(Wire<SharedSocket>, bool)> {
-        let tls = tls.filter(|tls| tls.of_clients() != TlsMode::Off);
+    ) -> Option<(MaybeTlsStream<SharedSocket>, bool)> {
+        let tls = tls.filter(|tls| tls.client_mode() != TlsMode::Off);
         // Read the address first, because a rejected client may disconnect immediately.
         let from = self.socket().peer_addr().ok().map(|from| from.ip());
-        let greeting = async {
-            let mut first = [0; HTTP2_BEGINS.len()];
-            let came = self.socket().peek(&mut first).await?;
+        let handshake_future = async {
+            let mut first = [0; HTTP2_PREFACE_START.len()];
+            let peeked = self.socket().peek(&mut first).await?;
             match tls {
-                Some(tls) if came == 0 || first[0] == tls::FIRST_BYTE => {
-                    self.speaks_tls.store(true, Ordering::Relaxed);
-                    let wire = Wire::Tls(Box::new(tls.accept_client(stream).await?));
-                    let has_streams = wire.has_streams();
-                    Ok((wire, has_streams))
+                Some(tls) if peeked == 0 || first[0] == tls::FIRST_BYTE => {
+                    self.is_tls.store(true, Ordering::Relaxed);
+                    let wire = MaybeTlsStream::Tls(Box::new(tls.accept_client(stream).await?));
+                    let is_http2 = wire.is_http2();
+                    Ok((wire, is_http2))
                 }
-                Some(tls) if tls.of_clients() == TlsMode::Only => Err(io::Error::other("the client does not use TLS")),
-                Some(_) | None => Ok((Wire::Plain(stream), first == *HTTP2_BEGINS)),
+                Some(tls) if tls.client_mode() == TlsMode::Only => Err(io::Error::other("the client does not use TLS")),
+                Some(_) | None => Ok((MaybeTlsStream::Plain(stream), first == *HTTP2_PREFACE_START)),
             }
         };
-        let greeted = tokio::select! {
-            greeted = greeting => greeted,
+        let handshake_result = tokio::select! {
+            handshake_result = handshake_future => handshake_result,
             () = closed(closing) => return None,
-            () = self.leaves() => { self.refuse(); return None }
-            _ = self.progress.overstays() => return None,
+            () = self.wait_for_eviction() => { self.refuse(); return None }
+            _ = self.progress.timed_out() => return None,
         };
-        match greeted {
-            Ok((wire, has_streams)) => {
-                if has_streams || matches!(wire, Wire::Tls(_)) {
-                    self.progress.greeted(has_streams);
-                    self.spoke.store(false, Ordering::Relaxed);
+        match handshake_result {
+            Ok((wire, is_http2)) => {
+                if is_http2 || matches!(wire, MaybeTlsStream::Tls(_)) {
+                    self.progress.on_handshake(is_http2);
+                    self.has_read.store(false, Ordering::Relaxed);
                 }
-                Some((wire, has_streams))
+                Some((wire, is_http2))
             }
             Err(error) => {
-                self.say(SPEAKS_PLAIN);
-                if let (Some(why), Some(from)) = (tls::refused_certificate(&error), from) {
-                    entrance.record_rejected_connection("https", from, &why);
+                self.write_raw(TLS_REQUIRED);
+                if let (Some(why), Some(from)) = (tls::certificate_rejection_reason(&error), from) {
+                    http.record_rejected_connection("https", from, &why);
                 }
                 tracing::debug!(%error, "a client handshake failed");
                 None
@@ -94,43 +94,43 @@ impl ClientSocket {
     /// connection moves to the `others` runtime.
     pub(super) async fn serve(
         self: Arc<Self>,
-        said: OwnedReadHalf,
-        taken: Taken,
-        entrance: HttpService,
+        read_half: OwnedReadHalf,
+        taken: HeldSlots,
+        http: HttpService,
         tls: Option<Tls>,
         mut closing: watch::Receiver<bool>,
         others: Handle,
     ) {
-        let Taken { accepted, place } = taken;
-        let stream = SharedSocket::new(Arc::clone(&self), said, place);
-        let Some((wire, has_streams)) = self.greet(stream, tls.as_ref(), &entrance, &mut closing).await else { return };
-        let whence = Arc::new(ConnectionInfo {
+        let HeldSlots { accepted, slot } = taken;
+        let stream = SharedSocket::new(Arc::clone(&self), read_half, slot);
+        let Some((wire, is_http2)) = self.handshake(stream, tls.as_ref(), &http, &mut closing).await else { return };
+        let info = Arc::new(ConnectionInfo {
             address: self.socket().peer_addr().ok().map(|from| from.ip()),
             names: wire.names(),
         });
-        let caller = Arc::clone(&self);
+        let client = Arc::clone(&self);
         let service = service_fn(move |mut request: hyper::Request<Incoming>| {
-            if !entrance.is_ingest(request.method(), request.uri().path()) {
-                caller.is_no_sender.notify_one();
+            if !http.is_ingest(request.method(), request.uri().path()) {
+                client.sent_non_ingest.notify_one();
             }
-            name_host(&mut request);
-            let (entrance, asking) = (entrance.clone(), Asking::of(&caller.progress));
-            let whence = Arc::clone(&whence);
+            set_host_header(&mut request);
+            let (http, pending) = (http.clone(), PendingRequest::start(&client.progress));
+            let info = Arc::clone(&info);
             async move {
-                let response = entrance.serve(request.map(Body::new), &whence).await;
-                drop(asking);
+                let response = http.serve(request.map(Body::new), &info).await;
+                drop(pending);
                 Ok::<_, Infallible>(response)
             }
         });
-        let served = Served { closing, others, accepted };
-        if has_streams {
+        let served = ConnectionContext { closing, others, accepted };
+        if is_http2 {
             let connection = http2::Builder::new(TokioExecutor::new())
                 .max_concurrent_streams(limits::STREAMS_PER_CONNECTION_MAX)
                 .max_header_list_size(
                     2 * u32::try_from(limits::HEADER_BYTES_MAX).expect("the header limit is a few KiB"),
                 )
                 .serve_connection(TokioIo::new(wire), service);
-            return self.see_through(Box::pin(connection), served).await;
+            return self.run(Box::pin(connection), served).await;
         }
         let connection = http1::Builder::new()
             // hyper's timeout would include the idle time between requests.
@@ -138,36 +138,36 @@ impl ClientSocket {
             .max_buf_size(2 * limits::HEADER_BYTES_MAX)
             .serve_connection(TokioIo::new(wire), service)
             .with_upgrades();
-        self.see_through(Box::pin(connection), served).await;
+        self.run(Box::pin(connection), served).await;
     }
 
     /// Runs the connection to its end, and moves it to the `others` runtime when it sends a request that is not an ingest request.
-    async fn see_through<C: Connection + Send + 'static>(self: Arc<Self>, mut connection: Pin<Box<C>>, served: Served) {
-        let Served { mut closing, others, accepted } = served;
+    async fn run<C: Connection + Send + 'static>(self: Arc<Self>, mut connection: Pin<Box<C>>, served: ConnectionContext) {
+        let ConnectionContext { mut closing, others, accepted } = served;
         tokio::select! {
-            () = self.attend(connection.as_mut(), &mut closing) => return,
-            () = self.is_no_sender.notified() => {}
+            () = self.drive(connection.as_mut(), &mut closing) => return,
+            () = self.sent_non_ingest.notified() => {}
         }
         others.spawn(async move {
-            self.attend(connection.as_mut(), &mut closing).await;
+            self.drive(connection.as_mut(), &mut closing).await;
             drop(accepted);
         });
     }
 
     /// Runs the connection to its end. The future may be dropped and the method called again.
-    async fn attend<C: Connection>(&self, mut connection: Pin<&mut C>, closing: &mut watch::Receiver<bool>) {
+    async fn drive<C: Connection>(&self, mut connection: Pin<&mut C>, closing: &mut watch::Receiver<bool>) {
         tokio::select! {
             // Ignore connection errors, which the client sees anyway.
             _ = connection.as_mut() => {}
             () = closed(closing) => {
-                connection.as_mut().wind_down();
+                connection.as_mut().shut_down_gracefully();
                 let _ = connection.await;
             }
-            () = self.leaves() => self.refuse(),
-            overstay = self.progress.overstays() => {
+            () = self.wait_for_eviction() => self.refuse(),
+            overstay = self.progress.timed_out() => {
                 // Send nothing to an idle client, which would take it as the response to its next request.
-                if overstay == Overstay::Slow {
-                    self.say(TOO_SLOW);
+                if overstay == ConnectionTimeout::Headers {
+                    self.write_raw(HEADERS_TIMED_OUT);
                 }
             }
         }
@@ -175,7 +175,7 @@ impl ClientSocket {
 }
 
 /// Copies the authority of an HTTP/2 request into the `Host` header, where the host and origin checks read it.
-fn name_host(request: &mut hyper::Request<Incoming>) {
+fn set_host_header(request: &mut hyper::Request<Incoming>) {
     let Some(authority) = request.uri().authority().filter(|_| !request.headers().contains_key(header::HOST)) else {
         return;
     };
@@ -187,30 +187,30 @@ fn name_host(request: &mut hyper::Request<Incoming>) {
 /// An HTTP/1 or HTTP/2 connection.
 trait Connection: Future<Output = hyper::Result<()>> {
     /// Closes the connection once its current requests are complete.
-    fn wind_down(self: Pin<&mut Self>);
+    fn shut_down_gracefully(self: Pin<&mut Self>);
 }
 
-impl<S> Connection for http1::UpgradeableConnection<TokioIo<Wire<SharedSocket>>, S>
+impl<S> Connection for http1::UpgradeableConnection<TokioIo<MaybeTlsStream<SharedSocket>>, S>
 where
     S: service::HttpService<Incoming, ResBody = Body, Error = Infallible>,
 {
-    fn wind_down(self: Pin<&mut Self>) {
+    fn shut_down_gracefully(self: Pin<&mut Self>) {
         self.graceful_shutdown();
     }
 }
 
-impl<S> Connection for http2::Connection<TokioIo<Wire<SharedSocket>>, S, TokioExecutor>
+impl<S> Connection for http2::Connection<TokioIo<MaybeTlsStream<SharedSocket>>, S, TokioExecutor>
 where
     S: service::HttpService<Incoming, ResBody = Body, Error = Infallible> + 'static,
     S::Future: Send + 'static,
 {
-    fn wind_down(self: Pin<&mut Self>) {
+    fn shut_down_gracefully(self: Pin<&mut Self>) {
         self.graceful_shutdown();
     }
 }
 
 /// The shutdown signal, the runtime and the accept slot of a connection.
-struct Served {
+struct ConnectionContext {
     closing: watch::Receiver<bool>,
     others: Handle,
     accepted: Slot,
@@ -218,11 +218,11 @@ struct Served {
 
 /// The slots that a connection holds.
 #[derive(Debug)]
-pub(super) struct Taken {
+pub(super) struct HeldSlots {
     /// Counts it as accepted, until hyper has finished with it.
     pub(super) accepted: Slot,
     /// Counts it as served, while the socket is open.
-    pub(super) place: Slot,
+    pub(super) slot: Slot,
 }
 
 /// Waits until the node stops.

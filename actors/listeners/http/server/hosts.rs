@@ -9,23 +9,23 @@ use std::collections::BTreeSet;
 use axum::http::{HeaderMap, StatusCode, header};
 use millpond::config::{Authority, Host, HostPort};
 
-use crate::board::Board;
+use crate::state::NodeState;
 use crate::listeners::error::RequestError;
-use crate::site::Site;
+use crate::context::NodeContext;
 
 /// The host names of a node and its cluster.
 #[derive(Debug)]
 pub(super) struct AllowedHosts {
     configured: BTreeSet<Host>,
-    board: Board,
+    node_state: NodeState,
 }
 
 impl AllowedHosts {
-    pub(super) fn new(site: &Site) -> Self {
-        Self { configured: site.config.hosts(), board: site.board.clone() }
+    pub(super) fn new(context: &NodeContext) -> Self {
+        Self { configured: context.config.hosts(), node_state: context.state.clone() }
     }
 
-    fn know(&self, host: &Host) -> bool {
+    fn allows(&self, host: &Host) -> bool {
         matches!(host, Host::Address(_))
             || host.is_localhost()
             || self.configured.contains(host)
@@ -34,23 +34,23 @@ impl AllowedHosts {
 
     /// Returns true if a cluster member has this name. It may have joined after the configuration was written.
     fn is_member(&self, host: &Host) -> bool {
-        let cluster = self.board.cluster().borrow().clone();
+        let cluster = self.node_state.cluster().borrow().clone();
         cluster.members().iter().any(|(node, member)| {
-            let addresses = [Some(member.address.clone()), self.board.peers().http_address(*node)];
+            let addresses = [Some(member.address.clone()), self.node_state.peers().http_address(*node)];
             let hosts = addresses.into_iter().flatten().filter_map(|address| HostPort::try_from(address).ok()?.host());
             hosts.into_iter().any(|known| known == *host)
         })
     }
 
     /// Rejects a request whose `Host` is not allowed.
-    pub(super) fn judge(&self, headers: &HeaderMap) -> Result<(), RequestError> {
+    pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), RequestError> {
         let mut named = headers.get_all(header::HOST).iter();
         let Some(value) = named.next().filter(|value| !value.is_empty()) else { return Ok(()) };
         if named.next().is_some() {
             return Err(RequestError::new(StatusCode::BAD_REQUEST, "the header host appears more than once"));
         }
         let text = String::from_utf8_lossy(value.as_bytes());
-        if Authority::parse(&text).is_some_and(|asked| self.know(&asked.host)) {
+        if Authority::parse(&text).is_some_and(|request| self.allows(&request.host)) {
             return Ok(());
         }
         let why = format!(
@@ -65,29 +65,29 @@ impl AllowedHosts {
 mod tests {
     use std::sync::Arc;
 
-    use millpond::cluster::{Cluster, Command, cluster_id};
+    use millpond::cluster::{ClusterState, ClusterCommand, cluster_id};
     use millpond::config::Config;
-    use millpond::id::{Index, NodeId, ReplicaId, StoreId};
+    use millpond::id::{Index, NodeId, ReplicaId, DataDirId};
 
     use super::*;
     use crate::supervision::tests::test_tree;
 
     #[test]
     fn the_host_name_of_a_node_that_joined_later_is_allowed() {
-        let board = Board::new(NodeId(1), 1, &test_tree(false));
-        let names = AllowedHosts { configured: Config::single().hosts(), board: board.clone() };
-        let known = |host: &str| names.know(&Authority::parse(host).unwrap().host);
+        let node_state = NodeState::new(NodeId(1), 1, &test_tree(false));
+        let names = AllowedHosts { configured: Config::single().hosts(), node_state: node_state.clone() };
+        let known = |host: &str| names.allows(&Authority::parse(host).unwrap().host);
         assert!(known("node-1:3100") && !known("late.example:3100"));
-        let stores = [(NodeId(1), StoreId(1))].into();
-        let member = |address: &str| millpond::cluster::Member::new(StoreId(1), address.to_owned(), String::new());
-        let form = Command::Form {
+        let stores = [(NodeId(1), DataDirId(1))].into();
+        let member = |address: &str| millpond::cluster::ClusterMember::new(DataDirId(1), address.to_owned(), String::new());
+        let form = ClusterCommand::Form {
             cluster: cluster_id(&stores),
             members: [(NodeId(1), member("late.example:4100"))].into(),
             highest_replica: ReplicaId(1),
         };
-        let mut cluster = Cluster::default();
+        let mut cluster = ClusterState::default();
         cluster.apply(Index(1), &form.encode()).unwrap();
-        board.cluster().publish(Arc::new(cluster));
+        node_state.cluster().publish(Arc::new(cluster));
         assert!(known("Late.Example:3100") && !known("later.example:3100"));
     }
 }

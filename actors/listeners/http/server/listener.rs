@@ -17,9 +17,9 @@ use super::connection;
 use super::service::HttpService;
 use super::slots::ConnectionSlots;
 use super::socket::{ClientSocket, Slot};
-use super::threads::Threads;
-use crate::listeners::port::{Port, PortSettings};
-use crate::supervision::{Actor, ActorError, Own};
+use super::runtimes::ConnectionRuntimes;
+use crate::listeners::port::{BoundPort, PortSettings};
+use crate::supervision::{Actor, ActorError, SelfRef};
 use crate::tls::Tls;
 
 #[derive(Debug)]
@@ -33,12 +33,12 @@ pub struct HttpListener;
 
 /// The bound sockets of a node, and the resources for serving them.
 #[derive(Clone, Debug)]
-pub struct Listening {
+pub struct ListenerSockets {
     /// The main HTTP socket.
     pub socket: Arc<TcpListener>,
     /// The extra ports from `[[listeners]]`.
-    pub ports: Vec<Port>,
-    pub threads: Threads,
+    pub ports: Vec<BoundPort>,
+    pub threads: ConnectionRuntimes,
     pub tls: Option<Tls>,
     /// The hash of this node's admin key, or `None` if authentication is off.
     pub admin_key: Option<TokenHash>,
@@ -46,23 +46,23 @@ pub struct Listening {
 
 #[derive(Clone, Debug)]
 pub struct HttpArguments {
-    pub listening: Listening,
+    pub listening: ListenerSockets,
     pub service: HttpService,
-    pub places: ConnectionSlots,
+    pub slots: ConnectionSlots,
     /// Becomes true when the node stops.
     pub closing: watch::Receiver<bool>,
 }
 
 #[derive(Debug)]
 pub struct HttpState {
-    threads: Threads,
+    threads: ConnectionRuntimes,
     tls: Option<Tls>,
     service: HttpService,
-    places: ConnectionSlots,
+    slots: ConnectionSlots,
     closing: watch::Receiver<bool>,
     accepting: JoinHandle<()>,
     /// The time of the last warning that all slots are taken.
-    complained: Option<Instant>,
+    last_warning: Option<Instant>,
 }
 
 impl Drop for HttpState {
@@ -76,41 +76,41 @@ impl Actor for HttpListener {
     type Arguments = HttpArguments;
     type State = HttpState;
 
-    async fn pre_start(&self, myself: &Own<HttpMessage>, arguments: HttpArguments) -> Result<HttpState, ActorError> {
-        let HttpArguments { listening: Listening { socket, ports, threads, tls, .. }, service, places, closing } =
+    async fn pre_start(&self, myself: &SelfRef<HttpMessage>, arguments: HttpArguments) -> Result<HttpState, ActorError> {
+        let HttpArguments { listening: ListenerSockets { socket, ports, threads, tls, .. }, service, slots, closing } =
             arguments;
-        let sockets = ports.iter().filter_map(Port::http).chain([(socket, PortSettings::default())]);
-        let accepting = join_all(sockets.map(|socket| accept(socket, places.clone(), myself.clone())));
-        let accepting = threads.of_senders().spawn(async { drop(accepting.await) });
-        Ok(HttpState { threads, tls, service, places, closing, accepting, complained: None })
+        let sockets = ports.iter().filter_map(BoundPort::http).chain([(socket, PortSettings::default())]);
+        let accepting = join_all(sockets.map(|socket| accept(socket, slots.clone(), myself.clone())));
+        let accepting = threads.ingest().spawn(async { drop(accepting.await) });
+        Ok(HttpState { threads, tls, service, slots, closing, accepting, last_warning: None })
     }
 
-    async fn post_stop(&self, _: &Own<HttpMessage>, state: &mut HttpState) -> Result<(), ActorError> {
+    async fn post_stop(&self, _: &SelfRef<HttpMessage>, state: &mut HttpState) -> Result<(), ActorError> {
         state.accepting.abort();
         // Let current requests finish, up to a timeout.
-        state.places.all_left(limits::CLOSE_WAIT).await;
+        state.slots.wait_until_empty(limits::CLOSE_WAIT).await;
         Ok(())
     }
 
     async fn handle(
         &self,
-        _: &Own<HttpMessage>,
+        _: &SelfRef<HttpMessage>,
         message: HttpMessage,
         state: &mut HttpState,
     ) -> Result<(), ActorError> {
         let HttpMessage::Accepted(stream, accepted, port) = message;
-        let ((caller, said), closing, tls) = (ClientSocket::new(stream), state.closing.clone(), state.tls.clone());
-        let (senders, others) = (state.threads.of_senders(), state.threads.of_others().clone());
-        if let Some(place) = state.places.take() {
-            let (entrance, taken) = (state.service.for_port(port), connection::Taken { accepted, place });
-            senders.spawn(caller.serve(said, taken, entrance, tls, closing, others));
+        let ((client, read_half), closing, tls) = (ClientSocket::new(stream), state.closing.clone(), state.tls.clone());
+        let (senders, others) = (state.threads.ingest(), state.threads.general().clone());
+        if let Some(slot) = state.slots.take() {
+            let (http, taken) = (state.service.for_port(port), connection::HeldSlots { accepted, slot });
+            senders.spawn(client.serve(read_half, taken, http, tls, closing, others));
             return Ok(());
         }
-        state.complain();
-        let (place, entrance) = (state.places.take_reserved(&caller), state.service.for_reserved_slot());
+        state.warn_slots_exhausted();
+        let (slot, http) = (state.slots.take_reserved(&client), state.service.for_reserved_slot());
         others.clone().spawn(async move {
-            let Some(place) = place.await else { return caller.refuse() };
-            caller.serve(said, connection::Taken { accepted, place }, entrance, tls, closing, others).await;
+            let Some(slot) = slot.await else { return client.refuse() };
+            client.serve(read_half, connection::HeldSlots { accepted, slot }, http, tls, closing, others).await;
         });
         Ok(())
     }
@@ -118,19 +118,19 @@ impl Actor for HttpListener {
 
 impl HttpState {
     /// Logs a rate-limited warning that all slots are taken.
-    fn complain(&mut self) {
-        if self.complained.is_none_or(|last| last.elapsed() >= limits::CROWDED_LOG_EVERY) {
+    fn warn_slots_exhausted(&mut self) {
+        if self.last_warning.is_none_or(|last| last.elapsed() >= limits::SLOTS_FULL_LOG_EVERY) {
             tracing::warn!(
                 "limits.connections_max is reached: new connections are served only admin routes until others close"
             );
-            self.complained = Some(Instant::now());
+            self.last_warning = Some(Instant::now());
         }
     }
 }
 
-async fn accept((socket, port): (Arc<TcpListener>, PortSettings), places: ConnectionSlots, listener: Own<HttpMessage>) {
+async fn accept((socket, port): (Arc<TcpListener>, PortSettings), slots: ConnectionSlots, listener: SelfRef<HttpMessage>) {
     loop {
-        let accepted = places.accept().await;
+        let accepted = slots.accept().await;
         let message = match socket.accept().await {
             Ok((stream, _)) => HttpMessage::Accepted(stream, accepted, port.clone()),
             // The process is out of file descriptors, or the client has already disconnected. The socket stays usable.

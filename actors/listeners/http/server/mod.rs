@@ -1,15 +1,15 @@
 //! The HTTP server: accepts connections, applies the checks common to all requests, and dispatches to a route table.
 
 mod connection;
-mod head;
+mod header_limits;
 mod hosts;
 pub mod listener;
 mod origins;
 mod paths;
-mod progress;
+mod timeouts;
 pub mod service;
 pub mod slots;
 mod socket;
 #[cfg(test)]
 mod tests;
-pub mod threads;
+pub mod runtimes;

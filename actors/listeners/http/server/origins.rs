@@ -19,7 +19,7 @@ use crate::listeners::http::common::body::drain;
 use crate::listeners::http::routes::RouteClass;
 
 /// The content types that a browser sends cross-origin without a preflight.
-const SENT_UNASKED: [&str; 4] = ["", FORM, "multipart/form-data", "text/plain"];
+const SIMPLE_CONTENT_TYPES: [&str; 4] = ["", FORM, "multipart/form-data", "text/plain"];
 /// The default content type of `curl` and similar tools.
 const FORM: &str = "application/x-www-form-urlencoded";
 const JSON: &str = "application/json";
@@ -35,11 +35,11 @@ pub(super) struct OriginPolicy {
 
 /// The source of a request, judging by its `Origin`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Sender {
+enum RequestSource {
     /// A client that sends no `Origin`.
-    Program,
+    NonBrowser,
     /// A page that this node served.
-    Own,
+    SameOrigin,
     /// A page from `allowed_origins`.
     Allowed,
     /// Any other page.
@@ -59,14 +59,14 @@ impl OriginPolicy {
         request: Request,
         serve: impl FnOnce(Request) -> F,
     ) -> Response {
-        let sender = self.sender(request.headers());
-        if sender != Sender::Allowed {
-            return self.pass(sender, request, serve).await;
+        let sender = self.source(request.headers());
+        if sender != RequestSource::Allowed {
+            return self.check_and_serve(sender, request, serve).await;
         }
         let origin = request.headers().get(header::ORIGIN).cloned().expect("an allowed page has an Origin header");
-        let asks_first = request.method() == Method::OPTIONS;
+        let is_preflight = request.method() == Method::OPTIONS;
         let mut response =
-            if asks_first { permission(request.headers()) } else { self.pass(sender, request, serve).await };
+            if is_preflight { preflight_response(request.headers()) } else { self.check_and_serve(sender, request, serve).await };
         let headers = response.headers_mut();
         headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
         // `navigator.sendBeacon`, which pages use for their last records, always includes credentials.
@@ -76,13 +76,13 @@ impl OriginPolicy {
         response
     }
 
-    async fn pass<F: Future<Output = Response>>(
+    async fn check_and_serve<F: Future<Output = Response>>(
         &self,
-        sender: Sender,
+        sender: RequestSource,
         request: Request,
         serve: impl FnOnce(Request) -> F,
     ) -> Response {
-        match self.judge(sender, request.method(), request.headers()) {
+        match self.check(sender, request.method(), request.headers()) {
             Ok(()) => serve(request).await,
             Err(refused) => {
                 drain(request.into_body());
@@ -91,29 +91,29 @@ impl OriginPolicy {
         }
     }
 
-    fn sender(&self, headers: &HeaderMap) -> Sender {
-        let Some(origin) = headers.get(header::ORIGIN) else { return Sender::Program };
-        let Some(origin) = origin.to_str().ok().and_then(Origin::parse) else { return Sender::Foreign };
-        let asked = headers.get(header::HOST).and_then(|host| Authority::parse(host.to_str().ok()?));
-        if asked.is_some_and(|asked| origin.is_of(&asked)) {
-            Sender::Own
+    fn source(&self, headers: &HeaderMap) -> RequestSource {
+        let Some(origin) = headers.get(header::ORIGIN) else { return RequestSource::NonBrowser };
+        let Some(origin) = origin.to_str().ok().and_then(Origin::parse) else { return RequestSource::Foreign };
+        let request = headers.get(header::HOST).and_then(|host| Authority::parse(host.to_str().ok()?));
+        if request.is_some_and(|request| origin.is_same_origin(&request)) {
+            RequestSource::SameOrigin
         } else if self.allowed.contains(&origin) {
-            Sender::Allowed
+            RequestSource::Allowed
         } else {
-            Sender::Foreign
+            RequestSource::Foreign
         }
     }
 
-    fn judge(&self, sender: Sender, method: &Method, headers: &HeaderMap) -> Result<(), RequestError> {
+    fn check(&self, sender: RequestSource, method: &Method, headers: &HeaderMap) -> Result<(), RequestError> {
         let opens = headers.contains_key(header::UPGRADE);
         let changes = self.class != RouteClass::Query && !method.is_safe();
-        if sender == Sender::Foreign && (opens || changes) {
-            return Err(RequestError::new(StatusCode::FORBIDDEN, self.foreign(headers)));
+        if sender == RequestSource::Foreign && (opens || changes) {
+            return Err(RequestError::new(StatusCode::FORBIDDEN, self.rejection_message(headers)));
         }
-        if changes { self.judge_type(sender, headers) } else { Ok(()) }
+        if changes { self.check_content_type(sender, headers) } else { Ok(()) }
     }
 
-    fn foreign(&self, headers: &HeaderMap) -> String {
+    fn rejection_message(&self, headers: &HeaderMap) -> String {
         let origin = headers.get(header::ORIGIN).map_or(&b""[..], HeaderValue::as_bytes).escape_ascii();
         let next = match self.class {
             RouteClass::Ingest => "add it to `allowed_origins` in the node file to let its pages send records",
@@ -126,14 +126,14 @@ impl OriginPolicy {
 
     /// Checks the content type of a request that changes state. Clients other than browsers get a lenient check, and the handler validates
     /// the type further.
-    fn judge_type(&self, sender: Sender, headers: &HeaderMap) -> Result<(), RequestError> {
+    fn check_content_type(&self, sender: RequestSource, headers: &HeaderMap) -> Result<(), RequestError> {
         let media = headers.get(header::CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
         let media = media.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
         let one_of = |names: &[&str]| names.iter().any(|name| media.eq_ignore_ascii_case(name.as_bytes()));
         let (fits, expected) = match (self.class, sender) {
-            (RouteClass::Query, _) | (RouteClass::Ingest, Sender::Program) => return Ok(()),
-            (RouteClass::Ingest, _) => (!one_of(&SENT_UNASKED), "the records' format, such as `application/json`"),
-            (RouteClass::Admin, Sender::Program) => (one_of(&["", FORM, JSON]), "`application/json`"),
+            (RouteClass::Query, _) | (RouteClass::Ingest, RequestSource::NonBrowser) => return Ok(()),
+            (RouteClass::Ingest, _) => (!one_of(&SIMPLE_CONTENT_TYPES), "the records' format, such as `application/json`"),
+            (RouteClass::Admin, RequestSource::NonBrowser) => (one_of(&["", FORM, JSON]), "`application/json`"),
             (RouteClass::Admin, _) => (one_of(&[JSON]), "`application/json`"),
         };
         let why = || format!("set the `Content-Type` header to {expected}");
@@ -142,13 +142,13 @@ impl OriginPolicy {
 }
 
 /// Returns the response to a CORS preflight. It allows any request header, because tracing libraries add their own.
-fn permission(asked: &HeaderMap) -> Response {
+fn preflight_response(request: &HeaderMap) -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
     let headers = response.headers_mut();
     headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("POST"));
-    headers.insert(header::ACCESS_CONTROL_MAX_AGE, limits::PERMISSION_LIFE.as_secs().into());
-    let named: Option<(HeaderName, HeaderValue)> = asked
+    headers.insert(header::ACCESS_CONTROL_MAX_AGE, limits::CORS_MAX_AGE.as_secs().into());
+    let named: Option<(HeaderName, HeaderValue)> = request
         .get(header::ACCESS_CONTROL_REQUEST_HEADERS)
         .map(|named| (header::ACCESS_CONTROL_ALLOW_HEADERS, named.clone()));
     headers.extend(named);

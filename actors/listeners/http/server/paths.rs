@@ -49,7 +49,7 @@ pub(super) fn rewrite(routes: &Routes, head: &mut Parts) {
 }
 
 /// Redacts a name that is long enough to be a credential in any encoding.
-pub(super) fn short(name: &str) -> &str {
+pub(super) fn redact_if_long(name: &str) -> &str {
     if name.len() <= limits::AUDIT_NAME_BYTES_MAX { name } else { REDACTED }
 }
 
@@ -59,7 +59,7 @@ pub(super) fn audited_path(routes: &Routes, method: &Method, path: &str) -> Stri
     if route.is_some_and(|route| route.path() == path) {
         return path.to_owned();
     }
-    let mut parts = path.split('/').map(short);
+    let mut parts = path.split('/').map(redact_if_long);
     let mut kept: Vec<&str> = parts.by_ref().take(if route.is_some() { limits::AUDIT_PATH_MAX } else { 2 }).collect();
     kept.extend(parts.next().map(|_| REDACTED));
     kept.join("/")

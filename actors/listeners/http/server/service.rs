@@ -11,8 +11,8 @@ use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use millpond::access::{AccessError, Identity};
-use millpond::class::Class;
+use millpond::access::{AccessError, Principal};
+use millpond::class::ErrorClass;
 use millpond::limits;
 use tower::{ServiceExt as _, service_fn};
 use tower_http::compression::predicate::SizeAbove;
@@ -20,18 +20,18 @@ use tower_http::compression::{Compression, CompressionLevel};
 
 use super::hosts::AllowedHosts;
 use super::origins::OriginPolicy;
-use super::{head, paths};
-use crate::audit::{Asked, Audit};
+use super::{header_limits, paths};
+use crate::audit::{AuditRequest, Audit};
 use crate::listeners::error::RequestError;
 use crate::listeners::http::auth::credentials::Credentials;
-use crate::listeners::http::auth::{Authenticator, ConnectionInfo, challenge};
+use crate::listeners::http::auth::{Authenticator, ConnectionInfo, adjust_challenge};
 use crate::listeners::http::common::body::drain;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, RouteMatch, Routes};
 use crate::listeners::http::websocket;
 use crate::listeners::ingest_handler::IngestHandler;
 use crate::listeners::metrics::ListenerMetrics;
 use crate::listeners::port::PortSettings;
-use crate::site::Site;
+use crate::context::NodeContext;
 
 const UNKNOWN_PATH: &str = "unknown path: send records to /loki/api/v1/push, /v1/logs, /_bulk or /api/v1/records and queries to /loki/api/v1/query_range; \
  /ready, /metrics and /api/v1/status describe this node; the web page is at /";
@@ -61,16 +61,16 @@ struct ServiceState {
 }
 
 impl HttpService {
-    pub fn new(site: &Site, routes: Routes, authenticator: Authenticator, audit: Audit, ingest: IngestHandler) -> Self {
+    pub fn new(context: &NodeContext, routes: Routes, authenticator: Authenticator, audit: Audit, ingest: IngestHandler) -> Self {
         let shared = ServiceState {
             routes,
-            hosts: AllowedHosts::new(site),
-            ingest_origins: OriginPolicy::new(RouteClass::Ingest, &site.config),
-            query_origins: OriginPolicy::new(RouteClass::Query, &site.config),
-            admin_origins: OriginPolicy::new(RouteClass::Admin, &site.config),
+            hosts: AllowedHosts::new(context),
+            ingest_origins: OriginPolicy::new(RouteClass::Ingest, &context.config),
+            query_origins: OriginPolicy::new(RouteClass::Query, &context.config),
+            admin_origins: OriginPolicy::new(RouteClass::Admin, &context.config),
             authenticator: Arc::new(authenticator),
             audit,
-            metrics: site.metrics.of(),
+            metrics: context.metrics.of(),
             ingest,
         };
         Self { shared: Arc::new(shared), port: PortSettings::default(), is_reserved: false }
@@ -96,7 +96,7 @@ impl HttpService {
     }
 
     /// Authenticates a client whose protocol cannot carry a token. Returns `None` if it may not send records.
-    pub(crate) fn authenticate_sender(&self, connection: &ConnectionInfo) -> Option<Identity> {
+    pub(crate) fn authenticate_sender(&self, connection: &ConnectionInfo) -> Option<Principal> {
         self.shared.authenticator.sender(connection)
     }
 
@@ -105,7 +105,7 @@ impl HttpService {
         if !self.is_reserved {
             self.shared.metrics.login_failed();
         }
-        self.shared.audit.refused(Asked::to_send(protocol, from), StatusCode::UNAUTHORIZED.as_u16(), why);
+        self.shared.audit.refused(AuditRequest::connection(protocol, from), StatusCode::UNAUTHORIZED.as_u16(), why);
     }
 
     /// Returns true if an ingest route will serve this request.
@@ -116,59 +116,59 @@ impl HttpService {
 
     pub async fn serve(&self, request: Request, connection: &ConnectionInfo) -> Response {
         let ServiceState { routes, hosts, authenticator, audit, .. } = &*self.shared;
-        let (mut head, body) = request.into_parts();
-        if let Err(error) = head::judge(&head).and_then(|()| hosts.judge(&head.headers)) {
+        let (mut parts, body) = request.into_parts();
+        if let Err(error) = header_limits::check(&parts).and_then(|()| hosts.check(&parts.headers)) {
             drain(body);
             return error.into_response();
         }
-        paths::rewrite(routes, &mut head);
-        websocket::unpack_headers(&mut head.headers);
-        let route = routes.resolve(&head.method, head.uri.path());
+        paths::rewrite(routes, &mut parts);
+        websocket::decode_subprotocol_headers(&mut parts.headers);
+        let route = routes.resolve(&parts.method, parts.uri.path());
         let access = RequiredAccess::of(route);
-        let (identity, credentials) = match authenticator.admit(&head, access, connection).await {
+        let (principal, credentials) = match authenticator.admit(&parts, access, connection).await {
             Ok(admitted) => admitted,
             Err(error) => {
                 drain(body);
-                return self.deny(route, &head, connection, error.who().unwrap_or_default(), &error);
+                return self.deny(route, &parts, connection, error.principal_name().unwrap_or_default(), &error);
             }
         };
         // Without authentication nothing is audited and no credentials expire, so the headers are not needed again.
-        let saved_head = authenticator.authenticates().then(|| head.clone());
-        let changes = access.changes(&head.method);
+        let saved_head = authenticator.authenticates().then(|| parts.clone());
+        let changes = access.changes(&parts.method);
         if self.port != PortSettings::default() {
-            head.extensions.insert(self.port.clone());
+            parts.extensions.insert(self.port.clone());
         }
-        let mut request = Request::from_parts(head, credentials.limit_request(body));
-        let name = Arc::clone(&identity.name);
+        let mut request = Request::from_parts(parts, credentials.limit_request(body));
+        let name = Arc::clone(&principal.name);
         let response = match route.filter(|route| !self.is_reserved || route.class() == RouteClass::Admin) {
-            Some(route) if route.class() == RouteClass::Ingest => self.dispatch(route, request, identity).await,
+            Some(route) if route.class() == RouteClass::Ingest => self.dispatch(route, request, principal).await,
             route => {
                 request.extensions_mut().insert(credentials.clone());
                 request.extensions_mut().insert(authenticator.needs_token(connection));
-                let response = self.dispatch_compressed(route, request, identity);
+                let response = self.dispatch_compressed(route, request, principal);
                 // A change that was proposed is reported and audited, even if it revoked the token of this request.
                 if changes { response.await } else { while_valid(&credentials, response).await }
             }
         };
-        let Some(head) = saved_head else { return response };
-        if let Some(error) = credentials.ended() {
-            return self.deny(route, &head, connection, &name, error);
+        let Some(parts) = saved_head else { return response };
+        if let Some(error) = credentials.failure() {
+            return self.deny(route, &parts, connection, &name, error);
         }
         // The batches of a restore are changes too. The audit log aggregates equal outcomes, so they produce few records.
         if changes || response.status() == StatusCode::FORBIDDEN {
-            audit.answered(self.audit_request(&head, connection, &name), &response);
+            audit.completed(self.audit_request(&parts, connection, &name), &response);
         }
         response
     }
 
     /// Applies the origin policy of a route and runs its handler.
-    async fn dispatch(&self, route: RouteMatch<'_>, request: Request, identity: Arc<Identity>) -> Response {
+    async fn dispatch(&self, route: RouteMatch<'_>, request: Request, principal: Arc<Principal>) -> Response {
         let origins = match route.class() {
             RouteClass::Ingest => &self.shared.ingest_origins,
             RouteClass::Query => &self.shared.query_origins,
             RouteClass::Admin => &self.shared.admin_origins,
         };
-        origins.guard(request, |request| route.serve(request, identity)).await
+        origins.guard(request, |request| route.serve(request, principal)).await
     }
 
     /// Like [`Self::dispatch`], but also serves requests without a route, and compresses the response if the client accepts that.
@@ -176,14 +176,14 @@ impl HttpService {
         &'s self,
         route: Option<RouteMatch<'s>>,
         request: Request,
-        identity: Arc<Identity>,
+        principal: Arc<Principal>,
     ) -> BoxFuture<'s, Response> {
         let service = service_fn(move |request: Request| {
-            let identity = Arc::clone(&identity);
+            let principal = Arc::clone(&principal);
             async move {
                 let is_head = request.method() == Method::HEAD;
                 let response = match route {
-                    Some(route) => self.dispatch(route, request, identity).await,
+                    Some(route) => self.dispatch(route, request, principal).await,
                     None => self.fallback(request),
                 };
                 Ok::<_, Infallible>(with_content_length(response, is_head))
@@ -210,27 +210,27 @@ impl HttpService {
     fn deny(
         &self,
         route: Option<RouteMatch<'_>>,
-        head: &Parts,
+        parts: &Parts,
         connection: &ConnectionInfo,
         name: &str,
         cause: &AccessError,
     ) -> Response {
         let error = RequestError::from(cause.clone());
         // A retryable error means that the credentials could not be checked.
-        if cause.class() != Class::Retry {
-            self.shared.audit.refused(self.audit_request(head, connection, name), error.status.as_u16(), &error.why);
+        if cause.class() != ErrorClass::Retry {
+            self.shared.audit.refused(self.audit_request(parts, connection, name), error.status.as_u16(), &error.message);
         }
         let mut response = match route {
-            Some(route) => route.reject(head, error),
+            Some(route) => route.reject(parts, error),
             None => error.into_response(),
         };
-        challenge(&head.headers, response.headers_mut());
+        adjust_challenge(&parts.headers, response.headers_mut());
         response
     }
 
-    fn audit_request(&self, head: &Parts, connection: &ConnectionInfo, name: &str) -> Asked {
-        let path = paths::audited_path(self.routes(), &head.method, head.uri.path());
-        Asked::of(paths::short(head.method.as_str()), &path, connection.address, name)
+    fn audit_request(&self, parts: &Parts, connection: &ConnectionInfo, name: &str) -> AuditRequest {
+        let path = paths::audited_path(self.routes(), &parts.method, parts.uri.path());
+        AuditRequest::http(paths::redact_if_long(parts.method.as_str()), &path, connection.address, name)
     }
 }
 
@@ -242,7 +242,7 @@ async fn while_valid(credentials: &Credentials, response: BoxFuture<'_, Response
             // A body of known length is already complete.
             response.map(|body| if body.size_hint().exact().is_some() { body } else { credentials.limit_response(body) })
         }
-        error = credentials.ends() => RequestError::from(error).into_response(),
+        error = credentials.wait_for_failure() => RequestError::from(error).into_response(),
     }
 }
 

@@ -17,28 +17,28 @@ use super::socket::{ClientSocket, Slot};
 /// The connection slots of a node. Clones share them.
 #[derive(Clone, Debug)]
 pub struct ConnectionSlots {
-    everybody: Arc<Semaphore>,
-    operators: Arc<Semaphore>,
-    operators_max: usize,
+    normal: Arc<Semaphore>,
+    reserved: Arc<Semaphore>,
+    reserved_max: usize,
     /// Counts accepted connections, whether or not they have a slot yet.
     accepted: Arc<Semaphore>,
     accepted_max: u32,
     /// The connections that hold or wait for a reserved slot and have not been evicted, oldest first.
-    came: VecDeque<Weak<ClientSocket>>,
+    claimants: VecDeque<Weak<ClientSocket>>,
 }
 
 impl ConnectionSlots {
-    /// Creates `most` slots in total, and lets up to `waiting` more connections wait for one.
-    pub fn new(most: usize, waiting: usize) -> Self {
-        let operators = (most / limits::OPERATORS_SHARE).min(limits::OPERATORS_MAX);
-        let accepted = most + waiting;
+    /// Creates `max_slots` slots in total, and lets up to `waiting` more connections wait for one.
+    pub fn new(max_slots: usize, waiting: usize) -> Self {
+        let reserved = (max_slots / limits::OPERATORS_SHARE).min(limits::OPERATORS_MAX);
+        let accepted = max_slots + waiting;
         Self {
-            everybody: Arc::new(Semaphore::new(most - operators)),
-            operators: Arc::new(Semaphore::new(operators)),
-            operators_max: operators,
+            normal: Arc::new(Semaphore::new(max_slots - reserved)),
+            reserved: Arc::new(Semaphore::new(reserved)),
+            reserved_max: reserved,
             accepted: Arc::new(Semaphore::new(accepted)),
             accepted_max: u32::try_from(accepted).expect("the connection limit is at most a million"),
-            came: VecDeque::new(),
+            claimants: VecDeque::new(),
         }
     }
 
@@ -48,7 +48,7 @@ impl ConnectionSlots {
     }
 
     /// Waits until all connections have ended, or until the timeout.
-    pub async fn all_left(&self, within: Duration) {
+    pub async fn wait_until_empty(&self, within: Duration) {
         if timeout(within, self.accepted.acquire_many(self.accepted_max)).await.is_err() {
             tracing::warn!(waited = ?within, "closing connections whose requests did not finish in time");
         }
@@ -56,23 +56,23 @@ impl ConnectionSlots {
 
     /// Takes a normal slot if one is free.
     pub fn take(&self) -> Option<Slot> {
-        Arc::clone(&self.everybody).try_acquire_owned().ok()
+        Arc::clone(&self.normal).try_acquire_owned().ok()
     }
 
     /// Takes a reserved slot, evicting a silent connection if necessary. Returns `None` if no slot becomes free in time.
     pub(super) fn take_reserved(
         &mut self,
-        caller: &Arc<ClientSocket>,
+        client: &Arc<ClientSocket>,
     ) -> impl Future<Output = Option<Slot>> + Send + use<> {
-        let operators = Arc::clone(&self.operators);
-        let patience = if self.make_room() { limits::PLACE_GIVEN_WAIT } else { limits::PLACE_WAIT };
-        self.came.push_back(Arc::downgrade(caller));
+        let reserved = Arc::clone(&self.reserved);
+        let max_wait = if self.evict_if_full() { limits::SLOT_EVICTION_WAIT } else { limits::SLOT_WAIT };
+        self.claimants.push_back(Arc::downgrade(client));
         // Try immediately, so that slots are assigned in arrival order.
-        let free = Arc::clone(&operators).try_acquire_owned().ok();
+        let free = Arc::clone(&reserved).try_acquire_owned().ok();
         async move {
             match free {
-                Some(place) => Some(place),
-                None => timeout(patience, operators.acquire_owned()).await.ok()?.ok(),
+                Some(slot) => Some(slot),
+                None => timeout(max_wait, reserved.acquire_owned()).await.ok()?.ok(),
             }
         }
     }
@@ -80,13 +80,13 @@ impl ConnectionSlots {
     /// Returns true if a reserved slot is free or will be soon. If there are as many claimants as slots, evicts the oldest silent one.
     ///
     /// This counts claimants instead of free permits, because a waiting connection may be about to take a permit.
-    fn make_room(&mut self) -> bool {
-        self.came.retain(|caller| caller.strong_count() > 0);
-        if self.came.len() < self.operators_max {
+    fn evict_if_full(&mut self) -> bool {
+        self.claimants.retain(|client| client.strong_count() > 0);
+        if self.claimants.len() < self.reserved_max {
             return true;
         }
-        let is_silent = |caller: &Weak<ClientSocket>| caller.upgrade().is_some_and(|caller| caller.is_silent());
-        let silent = self.came.iter().position(is_silent).and_then(|at| self.came.remove(at)?.upgrade());
-        silent.map(|silent| silent.ask_to_leave()).is_some()
+        let is_silent = |client: &Weak<ClientSocket>| client.upgrade().is_some_and(|client| client.is_silent());
+        let silent = self.claimants.iter().position(is_silent).and_then(|at| self.claimants.remove(at)?.upgrade());
+        silent.map(|silent| silent.evict()).is_some()
     }
 }

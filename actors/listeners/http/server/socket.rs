@@ -12,10 +12,10 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 
-use super::progress::Progress;
+use super::timeouts::ConnectionTimer;
 
 /// The response to a client for which there is no slot.
-const NO_PLACE: &[u8] =
+const NO_FREE_SLOT: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\nretry-after: 1\r\ncontent-type: text/plain\r\n\
 content-length: 81\r\n\r\nthis node has reached `limits.connections_max`: retry later or use another node\r\n";
 
@@ -27,14 +27,14 @@ pub(super) type Slot = OwnedSemaphorePermit;
 pub(super) struct ClientSocket {
     stream: OwnedWriteHalf,
     /// True once hyper has read from the socket.
-    pub(super) spoke: AtomicBool,
+    pub(super) has_read: AtomicBool,
     /// True if the connection uses TLS, in which case no plaintext may be written.
-    pub(super) speaks_tls: AtomicBool,
-    pub(super) progress: Arc<Progress>,
+    pub(super) is_tls: AtomicBool,
+    pub(super) progress: Arc<ConnectionTimer>,
     /// Notified when the connection should give up its slot.
-    asked: Notify,
+    evicted: Notify,
     /// Notified when the client sends a request that is not an ingest request.
-    pub(super) is_no_sender: Notify,
+    pub(super) sent_non_ingest: Notify,
 }
 
 impl ClientSocket {
@@ -42,17 +42,17 @@ impl ClientSocket {
     pub(super) fn new(stream: TcpStream) -> (Arc<Self>, OwnedReadHalf) {
         // This fails if the client has already disconnected. The connection then ends by itself.
         let _ = stream.set_nodelay(true);
-        let (said, stream) = stream.into_split();
+        let (read_half, stream) = stream.into_split();
         (
             Arc::new(Self {
                 stream,
-                spoke: AtomicBool::new(false),
-                speaks_tls: AtomicBool::new(false),
-                progress: Arc::new(Progress::new()),
-                asked: Notify::new(),
-                is_no_sender: Notify::new(),
+                has_read: AtomicBool::new(false),
+                is_tls: AtomicBool::new(false),
+                progress: Arc::new(ConnectionTimer::new()),
+                evicted: Notify::new(),
+                sent_non_ingest: Notify::new(),
             }),
-            said,
+            read_half,
         )
     }
 
@@ -60,29 +60,29 @@ impl ClientSocket {
         self.stream.as_ref()
     }
 
-    /// Records a read. `something` is false at the end of the stream.
-    pub(super) fn hears(&self, something: bool) {
-        self.spoke.store(true, Ordering::Relaxed);
-        if something {
-            self.progress.hears();
+    /// Records a read. `has_bytes` is false at the end of the stream.
+    pub(super) fn on_read(&self, has_bytes: bool) {
+        self.has_read.store(true, Ordering::Relaxed);
+        if has_bytes {
+            self.progress.on_read();
         }
     }
 
     /// Returns true if the client has sent nothing, including bytes that are not read yet.
     pub(super) fn is_silent(&self) -> bool {
         let waits = || matches!(recv(self.socket(), &mut [0; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT), Ok((_, 1..)));
-        !self.spoke.load(Ordering::Relaxed) && !waits()
+        !self.has_read.load(Ordering::Relaxed) && !waits()
     }
 
     /// Evicts the connection, unless the client sends something before its task notices.
-    pub(super) fn ask_to_leave(&self) {
-        self.asked.notify_one();
+    pub(super) fn evict(&self) {
+        self.evicted.notify_one();
     }
 
     /// Waits until the connection is evicted and is still silent.
-    pub(super) async fn leaves(&self) {
+    pub(super) async fn wait_for_eviction(&self) {
         loop {
-            self.asked.notified().await;
+            self.evicted.notified().await;
             if self.is_silent() {
                 return;
             }
@@ -91,38 +91,38 @@ impl ClientSocket {
 
     /// Sends a 503 to a client that gets no slot.
     pub(super) fn refuse(&self) {
-        self.say(NO_PLACE);
+        self.write_raw(NO_FREE_SLOT);
     }
 
     /// Writes a raw response to a plaintext client. Best effort, because the client may have disconnected.
-    pub(super) fn say(&self, words: &[u8]) {
-        if self.speaks_tls.load(Ordering::Relaxed) {
+    pub(super) fn write_raw(&self, bytes: &[u8]) {
+        if self.is_tls.load(Ordering::Relaxed) {
             return;
         }
         // Closing a socket with unread data resets the connection, which would discard the response.
         let _ = recv(self.socket(), &mut [0; 4_096], RecvFlags::DONTWAIT);
-        let _ = send(self.socket(), words, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
+        let _ = send(self.socket(), bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
     }
 }
 
 /// The stream that hyper reads and writes. It holds the connection's slot.
 pub(super) struct SharedSocket {
-    caller: Arc<ClientSocket>,
-    said: OwnedReadHalf,
-    _place: Slot,
+    client: Arc<ClientSocket>,
+    read_half: OwnedReadHalf,
+    _slot: Slot,
 }
 
 impl SharedSocket {
-    pub(super) fn new(caller: Arc<ClientSocket>, said: OwnedReadHalf, place: Slot) -> Self {
-        Self { caller, said, _place: place }
+    pub(super) fn new(client: Arc<ClientSocket>, read_half: OwnedReadHalf, slot: Slot) -> Self {
+        Self { client, read_half, _slot: slot }
     }
 }
 
 impl AsyncRead for SharedSocket {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
-        ready!(Pin::new(&mut self.said).poll_read(cx, buf))?;
-        self.caller.hears(buf.filled().len() > before);
+        ready!(Pin::new(&mut self.read_half).poll_read(cx, buf))?;
+        self.client.on_read(buf.filled().len() > before);
         Poll::Ready(Ok(()))
     }
 }
@@ -138,8 +138,8 @@ impl AsyncWrite for SharedSocket {
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         loop {
-            ready!(self.caller.socket().poll_write_ready(cx))?;
-            match self.caller.socket().try_write_vectored(parts) {
+            ready!(self.client.socket().poll_write_ready(cx))?;
+            match self.client.socket().try_write_vectored(parts) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 written => return Poll::Ready(written),
             }
@@ -155,6 +155,6 @@ impl AsyncWrite for SharedSocket {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(rustix::net::shutdown(self.caller.socket(), rustix::net::Shutdown::Write).map_err(Into::into))
+        Poll::Ready(rustix::net::shutdown(self.client.socket(), rustix::net::Shutdown::Write).map_err(Into::into))
     }
 }

@@ -92,9 +92,9 @@ async fn a_key_moves_from_the_path_to_the_header_and_the_query_stays() {
         ("/v1/input/%0a", "/v1/input", ""),
         ("/v1/input/%", "/v1/input", ""),
     ] {
-        let (mut head, ()) = Request::post(uri).body(()).unwrap().into_parts();
-        rewrite(&routes, &mut head);
-        assert_eq!(head.uri, rewritten);
-        assert_eq!(head.headers[DATADOG_KEY_HEADER], key);
+        let (mut parts, ()) = Request::post(uri).body(()).unwrap().into_parts();
+        rewrite(&routes, &mut parts);
+        assert_eq!(parts.uri, rewritten);
+        assert_eq!(parts.headers[DATADOG_KEY_HEADER], key);
     }
 }

@@ -17,21 +17,21 @@ fn main() -> ExitCode {
         }
         _ => return ExitCode::from(2),
     }
-    show();
+    print_observations();
     ExitCode::SUCCESS
 }
 
-fn show() {
-    println!("effect {}", millpond_shim::takes_effect());
-    println!("named {}", named());
+fn print_observations() {
+    println!("effect {}", millpond_shim::is_active());
+    println!("named {}", dlsym_finds_override());
     let map: HashMap<u32, ()> = (0..64).map(|key| (key, ())).collect();
     println!("order {:?}", map.keys().collect::<Vec<_>>());
     let elsewhere = std::thread::spawn(|| (0..64).collect::<std::collections::HashSet<u32>>());
     println!("elsewhere {:?}", elsewhere.join().expect("collecting numbers does not panic").iter().collect::<Vec<_>>());
     let began = Instant::now();
-    let mut processor = processor_time();
+    let mut processor = cpu_time();
     // Spin until the CPU-time clock, which is never frozen, advances.
-    let worked = (0..1_000_000).any(|_| std::mem::replace(&mut processor, processor_time()) != processor);
+    let worked = (0..1_000_000).any(|_| std::mem::replace(&mut processor, cpu_time()) != processor);
     println!("processor {worked}");
     println!("elapsed {}", began.elapsed().as_nanos());
     println!("wall {}", wall());
@@ -41,7 +41,7 @@ fn show() {
 }
 
 /// Returns true if `dlsym` resolves `getrandom` to the shim's override. The `getrandom` crate looks it up this way.
-fn named() -> bool {
+fn dlsym_finds_override() -> bool {
     // SAFETY: the name is NUL-terminated, and the returned pointer is never called.
     let found = unsafe { libc::dlsym(libc::RTLD_DEFAULT, c"getrandom".as_ptr()) };
     std::ptr::eq(found, millpond_shim::getrandom as *const std::ffi::c_void)
@@ -51,7 +51,7 @@ fn wall() -> u128 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos())
 }
 
-fn processor_time() -> (i64, i64) {
+fn cpu_time() -> (i64, i64) {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` is a valid `timespec` to write to.
     unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &raw mut time) };

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use millpond::id::{Offset, ShardId};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::wire::{Message, Time};
-use crate::ground::EPOCH;
-use crate::history::OUTSIDE;
+use super::wire::{Message, SentTimestamp};
+use crate::environment::EPOCH;
+use crate::history::EXTERNAL_ID_BIT;
 
 /// Upper bound on the distance of a node's clock from the start of the run, in nanoseconds.
 const CLOCKS_WITHIN: i64 = 3 * 86_400 * 1_000_000_000;
-/// Layout of a stored message's id, from the highest bit down: [`OUTSIDE`], message number, shard, offset.
+/// Layout of a stored message's id, from the highest bit down: [`EXTERNAL_ID_BIT`], message number, shard, offset.
 const NUMBER_SHIFT: u32 = 36;
 const SHARD_SHIFT: u32 = 28;
 
@@ -29,7 +29,7 @@ struct Entry {
 
 /// A record returned by a node.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::workload) struct Shown<'a> {
+pub(in crate::workload) struct ReturnedRecord<'a> {
     pub(in crate::workload) shard: ShardId,
     pub(in crate::workload) offset: Offset,
     pub(in crate::workload) timestamp: i64,
@@ -40,13 +40,13 @@ pub(in crate::workload) struct Shown<'a> {
 
 /// Send and acknowledgement counts for all messages of a run, by message number.
 #[derive(Debug, Default)]
-pub(in crate::workload) struct Ledger {
+pub(in crate::workload) struct SenderLedger {
     entries: Vec<Entry>,
 }
 
-impl Ledger {
+impl SenderLedger {
     /// Creates a message that has not been sent yet.
-    pub(super) fn message(&mut self, sender: &'static str, time: Time, service: String) -> Message {
+    pub(super) fn message(&mut self, sender: &'static str, time: SentTimestamp, service: String) -> Message {
         let number = self.entries.len() as u64;
         let line = format!("message {number} of {sender} {:016x}", xxh3_64(&number.to_le_bytes()));
         let message = Message { number, time, service, line };
@@ -72,8 +72,8 @@ impl Ledger {
     ///
     /// # Errors
     /// Fails if the line was never sent, or if its timestamp violates the policy for invalid timestamps.
-    pub(in crate::workload) fn identify(&self, shown: Shown<'_>) -> Result<u64, String> {
-        let Shown { shard, offset, timestamp, line, has_original } = shown;
+    pub(in crate::workload) fn identify(&self, shown: ReturnedRecord<'_>) -> Result<u64, String> {
+        let ReturnedRecord { shard, offset, timestamp, line, has_original } = shown;
         let entry = line.split(' ').nth(1).and_then(|number| self.entries.get(number.parse::<usize>().ok()?));
         let Some(Entry { message, .. }) = entry.filter(|entry| entry.message.line == line) else {
             return Err(format!("damage: a node returned a line that was never sent: {line:?}"));
@@ -81,10 +81,10 @@ impl Ledger {
         let is_kept = |sent: i64| timestamp == sent && !has_original;
         let is_replaced = (timestamp - EPOCH).abs() < CLOCKS_WITHIN && has_original;
         let is_right = match message.time {
-            Time::Usable(sent) => is_kept(sent),
+            SentTimestamp::Usable(sent) => is_kept(sent),
             // A node without a majority cannot tell that a timestamp is in the future.
-            Time::FarAhead(sent) => is_replaced || is_kept(sent),
-            Time::Unreadable => is_replaced,
+            SentTimestamp::FarAhead(sent) => is_replaced || is_kept(sent),
+            SentTimestamp::Unreadable => is_replaced,
         };
         if !is_right {
             let (time, with) = (message.time, if has_original { "with" } else { "without" });
@@ -92,14 +92,14 @@ impl Ledger {
                 "streams: {line:?} was sent with timestamp {time:?}, but is stored at {timestamp} {with} the original in a field"
             ));
         }
-        Ok(OUTSIDE | message.number << NUMBER_SHIFT | u64::from(shard.0) << SHARD_SHIFT | offset.0)
+        Ok(EXTERNAL_ID_BIT | message.number << NUMBER_SHIFT | u64::from(shard.0) << SHARD_SHIFT | offset.0)
     }
 
     /// Checks the ledger against the ids of all stored records. Returns the first lost and the first duplicated message.
     pub(in crate::workload) fn check(&self, held: impl Iterator<Item = u64>) -> Vec<String> {
         let mut copies: BTreeMap<u64, u64> = BTreeMap::new();
-        for id in held.filter(|id| id & OUTSIDE != 0) {
-            *copies.entry((id & !OUTSIDE) >> NUMBER_SHIFT).or_default() += 1;
+        for id in held.filter(|id| id & EXTERNAL_ID_BIT != 0) {
+            *copies.entry((id & !EXTERNAL_ID_BIT) >> NUMBER_SHIFT).or_default() += 1;
         }
         let counted = || self.entries.iter().map(|entry| (entry, copies.get(&entry.message.number).map_or(0, |n| *n)));
         let lost = counted().find(|(entry, found)| *found < entry.acknowledged).map(|found| ("lost", found));
@@ -119,15 +119,15 @@ impl Ledger {
 mod tests {
     use super::*;
 
-    fn shown(message: &Message, offset: u64, timestamp: i64, has_original: bool) -> Shown<'_> {
-        Shown { shard: ShardId(3), offset: Offset(offset), timestamp, line: &message.line, has_original }
+    fn shown(message: &Message, offset: u64, timestamp: i64, has_original: bool) -> ReturnedRecord<'_> {
+        ReturnedRecord { shard: ShardId(3), offset: Offset(offset), timestamp, line: &message.line, has_original }
     }
 
     #[test]
     fn a_message_must_be_stored_between_its_acknowledged_and_sent_counts() {
-        let mut ledger = Ledger::default();
-        ledger.message("syslog", Time::Unreadable, "never sent".to_owned());
-        let message = ledger.message("syslog", Time::Usable(EPOCH), "a".to_owned());
+        let mut ledger = SenderLedger::default();
+        ledger.message("syslog", SentTimestamp::Unreadable, "never sent".to_owned());
+        let message = ledger.message("syslog", SentTimestamp::Usable(EPOCH), "a".to_owned());
         ledger.sent(&[message.clone(), message.clone(), message.clone()]);
         ledger.acknowledged(&[message.clone(), message.clone()]);
         let check = |copies: u64| {
@@ -141,10 +141,10 @@ mod tests {
 
     #[test]
     fn only_an_invalid_timestamp_may_be_replaced_and_the_original_must_be_kept() {
-        let mut ledger = Ledger::default();
+        let mut ledger = SenderLedger::default();
         let ahead = EPOCH + 10 * CLOCKS_WITHIN;
-        let usable = ledger.message("gelf", Time::Usable(EPOCH), "a".to_owned());
-        let early = ledger.message("gelf", Time::FarAhead(ahead), "a".to_owned());
+        let usable = ledger.message("gelf", SentTimestamp::Usable(EPOCH), "a".to_owned());
+        let early = ledger.message("gelf", SentTimestamp::FarAhead(ahead), "a".to_owned());
         for (message, timestamp, has_original, is_right) in [
             (&usable, EPOCH, false, true),
             (&usable, EPOCH + 1, false, false),

@@ -1,4 +1,4 @@
-//! Encodes messages for the stream protocols. `Dialect` is not used here, because these senders choose their own chunk ids and cursors, and
+//! Encodes messages for the stream protocols. `WireProtocol` is not used here, because these senders choose their own chunk ids and cursors, and
 //! may send unparsable timestamps.
 
 use millpond::protocol::Framing;
@@ -9,7 +9,7 @@ pub(in crate::workload) const UNREADABLE: &str = "yesterday";
 
 /// The timestamp that a sender gives a record, in nanoseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Time {
+pub(super) enum SentTimestamp {
     /// A valid timestamp, which is stored unchanged.
     Usable(i64),
     /// A timestamp ahead of every node's clock.
@@ -18,7 +18,7 @@ pub(super) enum Time {
     Unreadable,
 }
 
-impl Time {
+impl SentTimestamp {
     fn text(self, write: impl FnOnce(i64) -> String) -> Option<String> {
         match self {
             Self::Usable(nanos) | Self::FarAhead(nanos) => Some(write(nanos)),
@@ -31,7 +31,7 @@ impl Time {
 pub(super) struct Message {
     /// The message's number in the ledger. Equal messages have the same number.
     pub(super) number: u64,
-    pub(super) time: Time,
+    pub(super) time: SentTimestamp,
     /// The `service_name` of its stream.
     pub(super) service: String,
     pub(super) line: String,
@@ -82,10 +82,10 @@ fn forward(messages: &[Message], id: Option<u64>) -> Vec<u8> {
     let mut bytes = [&[0x93][..], &text("senders"), &[0xdc], &count.to_be_bytes()].concat();
     for Message { time, service, line, .. } in messages {
         let time = match time {
-            Time::Usable(nanos) | Time::FarAhead(nanos) => {
+            SentTimestamp::Usable(nanos) | SentTimestamp::FarAhead(nanos) => {
                 [&[0xd7, 0][..], &(((nanos / SECOND) << 32) | (nanos % SECOND)).to_be_bytes()].concat()
             }
-            Time::Unreadable => text(UNREADABLE),
+            SentTimestamp::Unreadable => text(UNREADABLE),
         };
         let record = [vec![0x82], text("service_name"), text(service), text("message"), text(line)].concat();
         bytes.extend([vec![0x92], time, record].concat());
@@ -101,6 +101,6 @@ fn chunk(id: u64) -> String {
 /// Encodes a MessagePack string.
 fn text(text: &str) -> Vec<u8> {
     let length = u8::try_from(text.len()).expect("senders write short texts");
-    let head = if length < 32 { vec![0xa0 | length] } else { vec![0xd9, length] };
-    [&head, text.as_bytes()].concat()
+    let header = if length < 32 { vec![0xa0 | length] } else { vec![0xd9, length] };
+    [&header, text.as_bytes()].concat()
 }

@@ -6,9 +6,9 @@ use super::{Level, of_line};
 
 /// The numeric scale implied by a field's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Scale {
+enum LevelScale {
     /// The scale of [`Level::of_number`], or the Windows scale in a Windows event.
-    Usual,
+    Common,
     /// Python's, where 50 is critical.
     Python,
     /// OpenTelemetry's, with four numbers for each level.
@@ -17,7 +17,7 @@ enum Scale {
     Priority,
 }
 
-fn scale(name: &[u8]) -> Option<Scale> {
+fn scale(name: &[u8]) -> Option<LevelScale> {
     // Fast rejection for most names.
     if !matches!(name.first()?.to_ascii_lowercase(), b'l' | b's' | b'p' | b'@') {
         return None;
@@ -28,10 +28,10 @@ fn scale(name: &[u8]) -> Option<Scale> {
     lower.make_ascii_lowercase();
     Some(match &*lower {
         b"@l" | b"level" | b"lvl" | b"log_level" | b"log.level" | b"loglevel" | b"levelname" | b"level_name"
-        | b"leveldisplayname" | b"severity" | b"severity_text" | b"severitytext" => Scale::Usual,
-        b"severity_number" | b"severitynumber" => Scale::OpenTelemetry,
-        b"levelno" => Scale::Python,
-        b"priority" => Scale::Priority,
+        | b"leveldisplayname" | b"severity" | b"severity_text" | b"severitytext" => LevelScale::Common,
+        b"severity_number" | b"severitynumber" => LevelScale::OpenTelemetry,
+        b"levelno" => LevelScale::Python,
+        b"priority" => LevelScale::Priority,
         _ => return None,
     })
 }
@@ -55,23 +55,23 @@ fn search<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone, line: 
         fields.clone().any(|(name, _)| wanted.iter().any(|wanted| name.eq_ignore_ascii_case(wanted.as_bytes())))
     };
     let of_number = |name: &[u8], scale, number: u16| match scale {
-        Scale::Usual | Scale::Priority if number > 7 => Level::of_number(number).filter(|_| scale == Scale::Usual),
-        Scale::Usual if name == b"Level" && has(&["EventID", "ProviderName", "Channel", "LogName"]) => {
+        LevelScale::Common | LevelScale::Priority if number > 7 => Level::of_number(number).filter(|_| scale == LevelScale::Common),
+        LevelScale::Common if name == b"Level" && has(&["EventID", "ProviderName", "Channel", "LogName"]) => {
             of_windows_number(number)
         }
-        Scale::Priority if name != b"PRIORITY" && !has(&["syslog_identifier", "syslog_facility", "facility"]) => None,
+        LevelScale::Priority if name != b"PRIORITY" && !has(&["syslog_identifier", "syslog_facility", "facility"]) => None,
         // Docker's log drivers use 3 for all of stderr and 6 for all of stdout.
-        Scale::Usual | Scale::Priority if has(&["container_id"]) && matches!(number, 3 | 6) => {
+        LevelScale::Common | LevelScale::Priority if has(&["container_id"]) && matches!(number, 3 | 6) => {
             Some(of_line(line)).filter(|level| *level != Level::Unknown).or(Level::of_number(number))
         }
-        Scale::Usual => Level::of_number(number),
-        Scale::Priority => Some(Level::of_priority(number.try_into().ok()?, &[], line)),
-        Scale::Python => {
+        LevelScale::Common => Level::of_number(number),
+        LevelScale::Priority => Some(Level::of_priority(number.try_into().ok()?, &[], line)),
+        LevelScale::Python => {
             let levels =
                 [(10, Level::Debug), (20, Level::Info), (30, Level::Warn), (40, Level::Error), (50, Level::Critical)];
             levels.into_iter().find(|(known, _)| *known == number).map(|(_, level)| level)
         }
-        Scale::OpenTelemetry => {
+        LevelScale::OpenTelemetry => {
             let levels = [Level::Trace, Level::Debug, Level::Info, Level::Warn, Level::Error, Level::Fatal];
             levels.get(usize::from(number.checked_sub(1)?) / 4).copied()
         }
@@ -94,7 +94,7 @@ pub(crate) fn of_fields<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> +
 }
 
 /// Returns the level given by a record's fields. The line is examined only if the fields hold a logger's default level.
-pub(in crate::normalize) fn stated<'a>(
+pub(in crate::normalize) fn level_in_fields<'a>(
     fields: impl Iterator<Item = &'a (Text, Text)> + Clone,
     line: &[u8],
 ) -> Option<Level> {

@@ -38,7 +38,7 @@ static AUTOMATON: LazyLock<AhoCorasick> = LazyLock::new(|| {
 });
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Marker {
+enum LevelMarker {
     Certain(Level),
     /// Used only if the line has no certain marker.
     Likely(Level),
@@ -47,7 +47,7 @@ enum Marker {
 /// Returns the level of a line, or `Unknown` if it has no marker.
 pub(crate) fn of_line(line: &[u8]) -> Level {
     match first_marker(&line[..line.len().min(LEVEL_SCAN_BYTES)]) {
-        Some(Marker::Certain(level) | Marker::Likely(level)) => level,
+        Some(LevelMarker::Certain(level) | LevelMarker::Likely(level)) => level,
         None => Level::Unknown,
     }
 }
@@ -57,13 +57,13 @@ pub(super) fn leading_marker(line: &[u8]) -> Option<Level> {
     // In a JSON line, the level key can be anywhere.
     let bytes = if line.starts_with(b"{") { LEVEL_SCAN_BYTES } else { LEADING_BYTES };
     let end = bytes + line.iter().skip(bytes).take(16).take_while(|byte| byte.is_ascii_alphanumeric()).count();
-    let Marker::Certain(level) = first_marker(&line[..line.len().min(end)])? else { return None };
+    let LevelMarker::Certain(level) = first_marker(&line[..line.len().min(end)])? else { return None };
     Some(level)
 }
 
-fn first_marker(line: &[u8]) -> Option<Marker> {
+fn first_marker(line: &[u8]) -> Option<LevelMarker> {
     if let Some(level) = of_prefix(line) {
-        return Some(Marker::Certain(level));
+        return Some(LevelMarker::Certain(level));
     }
     let mut likely = None;
     for found in AUTOMATON.find_iter(line) {
@@ -71,12 +71,12 @@ fn first_marker(line: &[u8]) -> Option<Marker> {
         let (word, after) = rest.split_at(rest.iter().take_while(|byte| byte.is_ascii_alphabetic()).count());
         let marker = of_key(before, word, after);
         match marker.or_else(|| of_word(without_colors_at_end(before), word, without_colors_at_start(after))) {
-            Some(Marker::Certain(level)) => return Some(Marker::Certain(level)),
-            marker @ Some(Marker::Likely(_)) => likely = likely.or(marker),
+            Some(LevelMarker::Certain(level)) => return Some(LevelMarker::Certain(level)),
+            marker @ Some(LevelMarker::Likely(_)) => likely = likely.or(marker),
             None => {}
         }
     }
-    likely.or_else(|| starts_with_exception(line).then_some(Marker::Likely(Level::Error)))
+    likely.or_else(|| starts_with_exception(line).then_some(LevelMarker::Likely(Level::Error)))
 }
 
 /// Matches lines such as `TypeError: ..` and `java.io.IOException: ..`.
@@ -90,9 +90,9 @@ fn starts_with_exception(line: &[u8]) -> bool {
 fn of_prefix(line: &[u8]) -> Option<Level> {
     let starts_with = |start: &str| line.starts_with(start.as_bytes());
     match line {
-        [letter, b'0' | b'1', b'0'..=b'9', b'0'..=b'3', b'0'..=b'9', b' ', _, _, b':', ..] => {
+        [character, b'0' | b'1', b'0'..=b'9', b'0'..=b'3', b'0'..=b'9', b' ', _, _, b':', ..] => {
             let levels = [(b'I', Level::Info), (b'W', Level::Warn), (b'E', Level::Error), (b'F', Level::Fatal)];
-            levels.into_iter().find(|(known, _)| known == letter).map(|(_, level)| level)
+            levels.into_iter().find(|(known, _)| known == character).map(|(_, level)| level)
         }
         [b'<', ..] => Level::of_number(split_priority(line)?.0.into()),
         [b'1'..=b'9', ..] => of_redis(line),
@@ -125,7 +125,7 @@ fn of_redis(line: &[u8]) -> Option<Level> {
 }
 
 /// Parses key-value markers such as `level=warn`, `"severity": "WARN"` and `"logLevel":40`.
-fn of_key(before: &[u8], key: &[u8], after: &[u8]) -> Option<Marker> {
+fn of_key(before: &[u8], key: &[u8], after: &[u8]) -> Option<LevelMarker> {
     let keys = ["level", "lvl", "severity", "levelname", "severitytext", "leveldisplayname"];
     keys.iter().find(|known| key.eq_ignore_ascii_case(known.as_bytes()))?;
     let before = ["log", "Log", "log_", "log.", "@"]
@@ -147,7 +147,7 @@ fn of_key(before: &[u8], key: &[u8], after: &[u8]) -> Option<Marker> {
     let level = Level::of_word(value).or_else(number)?;
     // A key inside a message or nested object ranks below the line's own key.
     let is_in_message = is_in_quotes(before.strip_suffix(b"\"").filter(|_| is_quoted).unwrap_or(before));
-    Some(if is_inner || is_in_message { Marker::Likely(level) } else { Marker::Certain(level) })
+    Some(if is_inner || is_in_message { LevelMarker::Likely(level) } else { LevelMarker::Certain(level) })
 }
 
 /// Returns true if `text` ends inside a quoted string.
@@ -171,7 +171,7 @@ fn ends_header(before: &[u8]) -> bool {
     is_end || is_time || before.ends_with(b"\t")
 }
 
-fn of_word(before: &[u8], word: &[u8], after: &[u8]) -> Option<Marker> {
+fn of_word(before: &[u8], word: &[u8], after: &[u8]) -> Option<LevelMarker> {
     let is_attached = |byte: &u8| byte.is_ascii_alphanumeric() || b"_/\\=?&%$@".contains(byte);
     let is_file_name = matches!(after, [b'.', next, ..] if next.is_ascii_alphanumeric());
     // An HTTP method, as in `"TRACE / HTTP/1.1"`.
@@ -195,18 +195,18 @@ fn of_word(before: &[u8], word: &[u8], after: &[u8]) -> Option<Marker> {
     // A later column, such as a CDN's result type `Error`, is not the log level.
     let is_early = || before.iter().filter(|byte| b"\t,;".contains(byte)).count() <= COLUMNS_BEFORE_MAX;
     if is_column && !before.starts_with(b"{") && (is_upper_case || is_early()) {
-        return Some(Marker::Certain(level));
+        return Some(LevelMarker::Certain(level));
     }
     if is_enclosed || is_label && is_after_header() || is_upper_case && !follows_prose(before) {
         // In a JSON or logfmt line this may be part of the message, and the key may still follow.
-        return Some(if is_quoted() { Marker::Likely(level) } else { Marker::Certain(level) });
+        return Some(if is_quoted() { LevelMarker::Likely(level) } else { LevelMarker::Certain(level) });
     }
     // Accept lines such as `Error reading the file`. The other level words start too many ordinary sentences.
     let is_usual = ["debug", "info", "warn", "warning", "error", "fatal"]
         .iter()
         .any(|usual| word.eq_ignore_ascii_case(usual.as_bytes()));
     let is_first_word = is_usual && matches!(after, [] | [b' ', ..]) && is_after_header();
-    is_first_word.then_some(Marker::Likely(level))
+    is_first_word.then_some(LevelMarker::Likely(level))
 }
 
 /// Returns true if `before` reads like a sentence, as in `state changed ERROR` or `no ERROR`. A single other word may be a logger or thread

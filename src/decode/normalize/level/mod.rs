@@ -4,7 +4,7 @@ mod fields;
 mod line;
 
 pub(crate) use self::fields::of_fields;
-pub(super) use self::fields::stated;
+pub(super) use self::fields::level_in_fields;
 pub(crate) use self::line::{of_line, split_priority, without_colors_at_start};
 use millpond_base::record::{Record, Text};
 
@@ -80,7 +80,7 @@ impl Level {
     pub(crate) fn of_priority(severity: u8, fields: &[(Text, Text)], line: &[u8]) -> Self {
         let level = Self::of_number(severity.into()).unwrap_or(Self::Unknown);
         if level == Self::Info {
-            stated(fields.iter(), line).or_else(|| line::leading_marker(line)).unwrap_or(level)
+            level_in_fields(fields.iter(), line).or_else(|| line::leading_marker(line)).unwrap_or(level)
         } else {
             level
         }
@@ -97,7 +97,7 @@ pub(super) fn add(record: &mut Record, of_stream: Option<Level>) {
         return;
     }
     let line = record.line.as_bytes();
-    let level = stated(record.metadata.iter(), line).or(of_stream).unwrap_or_else(|| of_line(line));
+    let level = level_in_fields(record.metadata.iter(), line).or(of_stream).unwrap_or_else(|| of_line(line));
     record.metadata.reserve_exact(1);
     record.metadata.push((DETECTED_LEVEL, level.text()));
 }

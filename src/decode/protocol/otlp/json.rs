@@ -10,22 +10,22 @@ use serde::Deserialize;
 use serde::de::{DeserializeSeed as _, Deserializer, Error as _, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::Log;
+use super::OtlpLogRecord;
 use crate::json::sanitized;
-use crate::json::{Any, within};
-use crate::json::{Document, Nested};
+use crate::json::{JsonText, text_in_body};
+use crate::json::{Document, JsonBuilder};
 use crate::protocol::ProtocolError;
-use crate::protocol::document::{Each, each};
-use crate::protocol::gather::Gather;
+use crate::protocol::document::{ForEachItem, each};
+use crate::protocol::collector::RecordCollector;
 
 type Read<T> = Result<T, ProtocolError>;
 /// A value whose parsing is deferred, so that arrays can be processed one item at a time.
-type Later<'j> = Option<&'j RawValue>;
+type Deferred<'j> = Option<&'j RawValue>;
 
 /// An array with a length limit, for items that contain no further arrays.
-struct Few<T>(Vec<T>);
+struct BoundedVec<T>(Vec<T>);
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for Few<T> {
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for BoundedVec<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut items = Vec::new();
         let mut take = |item| {
@@ -33,7 +33,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Few<T> {
             let error = ProtocolError::TooLarge { what: "items in a list", bound: DOCUMENT_MEMBERS_MAX };
             if items.len() > DOCUMENT_MEMBERS_MAX { Err(error) } else { Ok(()) }
         };
-        (&mut Each { take: &mut take, failed: &mut None }).deserialize(deserializer)?;
+        (&mut ForEachItem { take: &mut take, failed: &mut None }).deserialize(deserializer)?;
         Ok(Self(items))
     }
 }
@@ -46,43 +46,43 @@ struct Str<'j>(#[serde(borrow)] Cow<'j, str>);
 #[serde(rename_all = "camelCase")]
 struct ResourceLogs<'j> {
     #[serde(borrow)]
-    resource: Later<'j>,
+    resource: Deferred<'j>,
     #[serde(alias = "scope_logs", alias = "instrumentationLibraryLogs")]
-    scope_logs: Option<Few<ScopeLogs<'j>>>,
+    scope_logs: Option<BoundedVec<ScopeLogs<'j>>>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct ScopeLogs<'j> {
     #[serde(borrow)]
-    scope: Later<'j>,
+    scope: Deferred<'j>,
     #[serde(alias = "log_records")]
-    log_records: Later<'j>,
+    log_records: Deferred<'j>,
 }
 
 /// A resource or a scope.
 #[derive(Deserialize)]
-struct Described<'j> {
+struct ResourceOrScope<'j> {
     #[serde(borrow)]
     name: Option<Str<'j>>,
     version: Option<Str<'j>>,
-    attributes: Option<Few<Pair<'j>>>,
+    attributes: Option<BoundedVec<Pair<'j>>>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct LogRecord<'j> {
     #[serde(borrow, alias = "time_unix_nano")]
-    time_unix_nano: Later<'j>,
+    time_unix_nano: Deferred<'j>,
     #[serde(alias = "observed_time_unix_nano")]
-    observed_time_unix_nano: Later<'j>,
+    observed_time_unix_nano: Deferred<'j>,
     #[serde(alias = "severity_number")]
-    severity_number: Later<'j>,
+    severity_number: Deferred<'j>,
     #[serde(alias = "severity_text")]
     severity_text: Option<Str<'j>>,
     body: Option<AnyValue<'j>>,
-    attributes: Option<Few<Pair<'j>>>,
-    flags: Later<'j>,
+    attributes: Option<BoundedVec<Pair<'j>>>,
+    flags: Deferred<'j>,
     #[serde(alias = "trace_id")]
     trace_id: Option<Str<'j>>,
     #[serde(alias = "span_id")]
@@ -105,7 +105,7 @@ struct AnyValue<'j> {
     #[serde(rename = "boolValue", alias = "bool_value")]
     truth: Option<bool>,
     #[serde(rename = "intValue", alias = "int_value", alias = "doubleValue", alias = "double_value")]
-    number: Later<'j>,
+    number: Deferred<'j>,
     #[serde(rename = "arrayValue", alias = "array_value")]
     list: Option<Values<'j>>,
     #[serde(rename = "kvlistValue", alias = "kvlist_value")]
@@ -115,10 +115,10 @@ struct AnyValue<'j> {
 #[derive(Deserialize)]
 struct Values<'j> {
     #[serde(borrow)]
-    values: Later<'j>,
+    values: Deferred<'j>,
 }
 
-fn list(later: Later<'_>) -> &str {
+fn list(later: Deferred<'_>) -> &str {
     later.map_or("[]", RawValue::get)
 }
 
@@ -126,48 +126,48 @@ fn unquoted(value: &RawValue) -> &str {
     value.get().trim_matches('"')
 }
 
-fn whole(value: Later<'_>, name: &str) -> Read<u64> {
+fn parse_integer(value: Deferred<'_>, name: &str) -> Read<u64> {
     let wrong = |_| ProtocolError::Json { what: format!("`{name}` is not an integer") };
     value.map_or(Ok(0), |value| unquoted(value).parse().map_err(wrong))
 }
 
 /// The request body, which strings are borrowed from.
-struct Source<'j>(&'j Bytes);
+struct OtlpJsonDecoder<'j>(&'j Bytes);
 
-impl<'j> Source<'j> {
+impl<'j> OtlpJsonDecoder<'j> {
     fn text(&self, text: Option<Str<'_>>) -> Option<Text> {
         text.map(|Str(text)| match text {
-            Cow::Borrowed(text) => within(self.0, text),
+            Cow::Borrowed(text) => text_in_body(self.0, text),
             Cow::Owned(text) => text.into(),
         })
     }
 
-    fn any(&self, value: Option<AnyValue<'_>>, depth: usize) -> Read<Option<Any>> {
+    fn any(&self, value: Option<AnyValue<'_>>, depth: usize) -> Read<Option<JsonText>> {
         let Some(value) = value else { return Ok(None) };
         if depth > JSON_DEPTH_MAX {
             return Err(ProtocolError::Json { what: "values are nested too deeply".to_owned() });
         }
         if let Some(Values { values }) = value.list {
-            let mut items = Nested::list();
+            let mut items = JsonBuilder::list();
             each(list(values), |item| self.any(item, depth + 1).map(|item| items.push(None, item.as_ref())))?;
             return Ok(Some(items.finish()));
         }
         if let Some(Values { values }) = value.object {
-            let mut object = Nested::object();
+            let mut object = JsonBuilder::object();
             each(list(values), |Pair { key, value }| {
                 object.push(Some(&self.text(key).unwrap_or_default()), self.any(value, depth + 1)?.as_ref());
                 Ok(())
             })?;
             return Ok(Some(object.finish()));
         }
-        let number = value.number.map(unquoted).map(|digits| Any {
-            text: within(self.0, digits),
+        let number = value.number.map(unquoted).map(|digits| JsonText {
+            text: text_in_body(self.0, digits),
             is_string: digits.parse::<serde_json::Number>().is_err(),
         });
-        Ok(self.text(value.text).map(Any::string).or(number).or_else(|| value.truth.map(Any::json)))
+        Ok(self.text(value.text).map(JsonText::string).or(number).or_else(|| value.truth.map(JsonText::json)))
     }
 
-    fn attributes(&self, pairs: Option<Few<Pair<'_>>>) -> Read<Document> {
+    fn attributes(&self, pairs: Option<BoundedVec<Pair<'_>>>) -> Read<Document> {
         let mut document = Document::default();
         for Pair { key, value } in pairs.into_iter().flat_map(|pairs| pairs.0) {
             document.push(self.text(key).unwrap_or_default(), self.any(value, 1)?);
@@ -175,37 +175,37 @@ impl<'j> Source<'j> {
         Ok(document)
     }
 
-    fn log(&self, record: LogRecord<'_>) -> Read<Log> {
+    fn log(&self, record: LogRecord<'_>) -> Read<OtlpLogRecord> {
         // OTLP requires the number, but generic protobuf JSON encoders write the enum name.
         let named = record.severity_number.and_then(|value| unquoted(value).strip_prefix("SEVERITY_NUMBER_"));
         let id = |id: Option<Str<'_>>| id.map(|Str(id)| id.to_ascii_lowercase().into());
-        Ok(Log {
-            time: whole(record.time_unix_nano, "timeUnixNano")?,
-            observed: whole(record.observed_time_unix_nano, "observedTimeUnixNano")?,
-            severity_number: whole(record.severity_number.filter(|_| named.is_none()), "severityNumber")?,
+        Ok(OtlpLogRecord {
+            time: parse_integer(record.time_unix_nano, "timeUnixNano")?,
+            observed: parse_integer(record.observed_time_unix_nano, "observedTimeUnixNano")?,
+            severity_number: parse_integer(record.severity_number.filter(|_| named.is_none()), "severityNumber")?,
             severity_text: self.text(record.severity_text).or_else(|| named.map(Text::from)),
             body: self.any(record.body, 1)?,
             attributes: self.attributes(record.attributes)?,
-            flags: whole(record.flags, "flags")?,
+            flags: parse_integer(record.flags, "flags")?,
             trace: id(record.trace_id),
             span: id(record.span_id),
             event: self.text(record.event_name),
         })
     }
 
-    fn resource(&self, logs: ResourceLogs<'j>, gather: &mut Gather<'_>) -> Read<()> {
-        let described = |later: Later<'j>| serde_json::from_str::<Described<'j>>(later.map_or("{}", RawValue::get));
+    fn resource(&self, logs: ResourceLogs<'j>, collector: &mut RecordCollector<'_>) -> Read<()> {
+        let described = |later: Deferred<'j>| serde_json::from_str::<ResourceOrScope<'j>>(later.map_or("{}", RawValue::get));
         let resource = super::resource(self.attributes(described(logs.resource)?.attributes)?);
         for ScopeLogs { scope, log_records } in logs.scope_logs.into_iter().flat_map(|scopes| scopes.0) {
-            let Described { name, version, attributes } = described(scope)?;
+            let ResourceOrScope { name, version, attributes } = described(scope)?;
             let scope = super::scope(self.text(name), self.text(version), self.attributes(attributes)?);
-            each(list(log_records), |record| self.log(record)?.take(gather, &resource, &scope))?;
+            each(list(log_records), |record| self.log(record)?.take(collector, &resource, &scope))?;
         }
         Ok(())
     }
 }
 
-struct Request<'t, 'j>(Each<'t, ResourceLogs<'j>>);
+struct Request<'t, 'j>(ForEachItem<'t, ResourceLogs<'j>>);
 
 impl<'j> Visitor<'j> for Request<'_, 'j> {
     type Value = ();
@@ -230,16 +230,16 @@ impl<'j> Visitor<'j> for Request<'_, 'j> {
     }
 }
 
-pub(in crate::protocol) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Read<()> {
-    let may_have_halves = [b"\\ud", b"\\uD"].iter().any(|half| memchr::memmem::find(body, *half).is_some());
-    let body = may_have_halves.then(|| sanitized(body)).flatten().unwrap_or_else(|| body.clone());
-    let body = crate::protocol::judge::text(&body, 0..body.len());
+pub(in crate::protocol) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> Read<()> {
+    let may_have_surrogates = [b"\\ud", b"\\uD"].iter().any(|half| memchr::memmem::find(body, *half).is_some());
+    let body = may_have_surrogates.then(|| sanitized(body)).flatten().unwrap_or_else(|| body.clone());
+    let body = crate::protocol::validate::text(&body, 0..body.len());
     if body.is_empty() {
         return Ok(());
     }
     let (mut json, mut failed) =
         (serde_json::Deserializer::from_str(body.as_str().trim_start_matches('\u{feff}')), None);
-    let mut take = |logs| Source(body.buffer()).resource(logs, gather);
-    let read = json.deserialize_map(Request(Each { take: &mut take, failed: &mut failed })).and_then(|()| json.end());
+    let mut take = |logs| OtlpJsonDecoder(body.buffer()).resource(logs, collector);
+    let read = json.deserialize_map(Request(ForEachItem { take: &mut take, failed: &mut failed })).and_then(|()| json.end());
     read.map_err(|error| failed.unwrap_or_else(|| error.into()))
 }

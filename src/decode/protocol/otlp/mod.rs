@@ -7,10 +7,10 @@ pub(super) mod json;
 pub(super) mod protobuf;
 
 use millpond_base::record::Text;
-use millpond_base::time::{Moment, Time};
+use millpond_base::time::{TimeContext, ParsedTime};
 
-use super::gather::Gather;
-use crate::json::Any;
+use super::collector::RecordCollector;
+use crate::json::JsonText;
 use crate::json::Document;
 use crate::normalize::{ORIGINAL_TIMESTAMP, RawRecord, flatten_into, in_likely_unit, level_of_fields};
 use crate::protocol::ProtocolError;
@@ -55,12 +55,12 @@ fn scope(name: Option<Text>, version: Option<Text>, attributes: Document) -> Raw
 
 /// A `LogRecord`. Zero and empty mean absent.
 #[derive(Debug, Default)]
-struct Log {
+struct OtlpLogRecord {
     time: u64,
     observed: u64,
     severity_number: u64,
     severity_text: Option<Text>,
-    body: Option<Any>,
+    body: Option<JsonText>,
     attributes: Document,
     flags: u64,
     /// Hex-encoded, like `span`.
@@ -69,47 +69,47 @@ struct Log {
     event: Option<Text>,
 }
 
-impl Log {
-    fn take(self, gather: &mut Gather<'_>, resource: &RawRecord, scope: &RawRecord) -> Result<(), ProtocolError> {
-        gather.take(Ok(self.found(resource, scope, gather.moment()))).map(drop)
+impl OtlpLogRecord {
+    fn take(self, collector: &mut RecordCollector<'_>, resource: &RawRecord, scope: &RawRecord) -> Result<(), ProtocolError> {
+        collector.add(Ok(self.raw_record(resource, scope, collector.time_context()))).map(drop)
     }
 
-    fn found(self, resource: &RawRecord, scope: &RawRecord, moment: &Moment) -> RawRecord {
-        let nanos = |time: u64| Some(in_likely_unit(i64::try_from(time).ok().filter(|time| *time > 0)?, moment.now));
-        let mut found = match self.body.as_ref().and_then(Any::members) {
-            Some(document) => RawRecord::of_document(document, nanos(self.time), moment),
+    fn raw_record(self, resource: &RawRecord, scope: &RawRecord, time_context: &TimeContext) -> RawRecord {
+        let nanos = |time: u64| Some(in_likely_unit(i64::try_from(time).ok().filter(|time| *time > 0)?, time_context.now));
+        let mut raw_record = match self.body.as_ref().and_then(JsonText::members) {
+            Some(document) => RawRecord::of_document(document, nanos(self.time), time_context),
             None => {
                 let text = self.body.map(|body| body.text).unwrap_or_default();
                 RawRecord { time: nanos(self.time).into(), text, ..RawRecord::default() }
             }
         };
         if self.time > 0 && nanos(self.time).is_none() {
-            found.fields.push((ORIGINAL_TIMESTAMP, self.time.to_string().into()));
-            found.time = Time::Invalid;
-        } else if !found.time.is_readable() && self.observed > 0 {
-            found.time = nanos(self.observed).map_or(Time::Invalid, Time::At);
+            raw_record.fields.push((ORIGINAL_TIMESTAMP, self.time.to_string().into()));
+            raw_record.time = ParsedTime::Invalid;
+        } else if !raw_record.time.is_readable() && self.observed > 0 {
+            raw_record.time = nanos(self.observed).map_or(ParsedTime::Invalid, ParsedTime::At);
         }
-        found.labels.clone_from(&resource.labels);
-        found.fields.reserve_exact(scope.fields.len() + resource.fields.len() + self.attributes.0.len() + 3);
-        found.fields.extend(resource.fields.iter().chain(&scope.fields).cloned());
-        flatten_into(self.attributes, &mut found.fields);
+        raw_record.labels.clone_from(&resource.labels);
+        raw_record.fields.reserve_exact(scope.fields.len() + resource.fields.len() + self.attributes.0.len() + 3);
+        raw_record.fields.extend(resource.fields.iter().chain(&scope.fields).cloned());
+        flatten_into(self.attributes, &mut raw_record.fields);
         // Add these last, so that they win name collisions with attributes.
-        let attributes = found.fields.len();
+        let attributes = raw_record.fields.len();
         let number = |number: u64| (number > 0).then(|| number.to_string().into());
         let id = |id: Option<Text>| id.filter(|id| id.as_bytes().iter().any(|digit| *digit != b'0'));
-        found.field("severity_text", self.severity_text);
-        found.field("severity_number", number(self.severity_number));
+        raw_record.field("severity_text", self.severity_text);
+        raw_record.field("severity_number", number(self.severity_number));
         let level = |fields: &[(Text, Text)]| {
             level_of_fields(fields.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())))
         };
         // The severity also takes precedence over a level in the attributes.
-        let (others, severity) = found.fields.split_at(attributes);
-        let is_contested = !severity.is_empty() && (!found.in_text.is_empty() || level(others).is_some());
-        found.level = is_contested.then(|| level(severity)).flatten();
-        found.field("trace_id", id(self.trace));
-        found.field("span_id", id(self.span));
-        found.field("flags", number(self.flags));
-        found.field("event_name", self.event);
-        found
+        let (others, severity) = raw_record.fields.split_at(attributes);
+        let is_contested = !severity.is_empty() && (!raw_record.embedded_fields.is_empty() || level(others).is_some());
+        raw_record.level = is_contested.then(|| level(severity)).flatten();
+        raw_record.field("trace_id", id(self.trace));
+        raw_record.field("span_id", id(self.span));
+        raw_record.field("flags", number(self.flags));
+        raw_record.field("event_name", self.event);
+        raw_record
     }
 }

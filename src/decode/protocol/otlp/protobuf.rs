@@ -19,14 +19,14 @@ use bytes::Bytes;
 use millpond_base::limits::JSON_DEPTH_MAX;
 use millpond_base::record::Text;
 
-use super::Log;
-use crate::json::Any;
-use crate::json::{Document, Nested};
+use super::OtlpLogRecord;
+use crate::json::JsonText;
+use crate::json::{Document, JsonBuilder};
 use crate::normalize::RawRecord;
 use crate::protocol::ProtocolError;
-use crate::protocol::gather::Gather;
-use crate::protocol::judge;
-use crate::protocol::wire::{Fields, Value, bytes, fixed, malformed, number};
+use crate::protocol::collector::RecordCollector;
+use crate::protocol::validate;
+use crate::protocol::wire::{ProtobufFields, WireValue, bytes, fixed, malformed, number};
 
 type Read<T> = Result<T, ProtocolError>;
 
@@ -35,22 +35,22 @@ const ID_BYTES_MAX: usize = 16;
 
 /// A message within the body.
 #[derive(Clone)]
-struct Message<'b> {
+struct ProtobufMessage<'b> {
     body: &'b Bytes,
     range: Range<usize>,
 }
 
-impl<'b> Message<'b> {
-    fn fields(&self) -> Fields<'b> {
-        Fields::new(self.body, self.range.clone())
+impl<'b> ProtobufMessage<'b> {
+    fn fields(&self) -> ProtobufFields<'b> {
+        ProtobufFields::new(self.body, self.range.clone())
     }
 
-    fn inner(&self, value: Value) -> Read<Self> {
+    fn inner(&self, value: WireValue) -> Read<Self> {
         Ok(Self { body: self.body, range: bytes(value, &self.range)? })
     }
 
-    fn text(&self, value: Value) -> Read<Text> {
-        Ok(judge::text(self.body, bytes(value, &self.range)?))
+    fn text(&self, value: WireValue) -> Read<Text> {
+        Ok(validate::text(self.body, bytes(value, &self.range)?))
     }
 
     /// Calls `take` for each message in the field numbered `wanted`.
@@ -61,7 +61,7 @@ impl<'b> Message<'b> {
         })
     }
 
-    fn id(&self, value: Value) -> Read<Text> {
+    fn id(&self, value: WireValue) -> Read<Text> {
         let id = &self.body[bytes(value, &self.range)?];
         if id.len() > 2 * ID_BYTES_MAX {
             return Err(malformed(self.range.start, "a trace ID or span ID is too long"));
@@ -70,37 +70,37 @@ impl<'b> Message<'b> {
         Ok(digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect::<String>().into())
     }
 
-    fn any(&self, depth: usize) -> Read<Option<Any>> {
+    fn any(&self, depth: usize) -> Read<Option<JsonText>> {
         if depth > JSON_DEPTH_MAX {
             return Err(malformed(self.range.start, "values are nested too deeply"));
         }
         let mut any = None;
         for field in self.fields() {
             any = Some(match field? {
-                (1, value) => Any::string(self.text(value)?),
-                (2, value) => Any::json(number(value, &self.range)? != 0),
-                (3, value) => Any::json(number(value, &self.range)?.cast_signed()),
-                (4, value) => Any::number(f64::from_bits(fixed(&value, &self.range)?)),
+                (1, value) => JsonText::string(self.text(value)?),
+                (2, value) => JsonText::json(number(value, &self.range)? != 0),
+                (3, value) => JsonText::json(number(value, &self.range)?.cast_signed()),
+                (4, value) => JsonText::number(f64::from_bits(fixed(&value, &self.range)?)),
                 (5, value) => {
-                    let mut list = Nested::list();
+                    let mut list = JsonBuilder::list();
                     self.inner(value)?
                         .each(1, |item| item.any(depth + 1).map(|item| list.push(None, item.as_ref())))?;
                     list.finish()
                 }
                 (6, value) => {
-                    let mut object = Nested::object();
-                    let mut push = |(name, value): (Text, Option<Any>)| object.push(Some(&name), value.as_ref());
+                    let mut object = JsonBuilder::object();
+                    let mut push = |(name, value): (Text, Option<JsonText>)| object.push(Some(&name), value.as_ref());
                     self.inner(value)?.each(1, |pair| pair.pair(depth + 1).map(&mut push))?;
                     object.finish()
                 }
-                (7, value) => Any::string(STANDARD.encode(&self.body[bytes(value, &self.range)?]).into()),
+                (7, value) => JsonText::string(STANDARD.encode(&self.body[bytes(value, &self.range)?]).into()),
                 _ => continue,
             });
         }
         Ok(any)
     }
 
-    fn pair(&self, depth: usize) -> Read<(Text, Option<Any>)> {
+    fn pair(&self, depth: usize) -> Read<(Text, Option<JsonText>)> {
         let mut pair = (Text::default(), None);
         for field in self.fields() {
             match field? {
@@ -129,8 +129,8 @@ impl<'b> Message<'b> {
         Ok(super::scope(name, version, attributes))
     }
 
-    fn log(&self) -> Read<Log> {
-        let mut log = Log::default();
+    fn log(&self) -> Read<OtlpLogRecord> {
+        let mut log = OtlpLogRecord::default();
         for field in self.fields() {
             match field? {
                 (1, value) => log.time = fixed(&value, &self.range)?,
@@ -151,15 +151,15 @@ impl<'b> Message<'b> {
 }
 
 /// Reads each resource and scope in a separate first pass, because they may come after their records.
-pub(in crate::protocol) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Read<()> {
-    Message { body, range: 0..body.len() }.each(1, |of_resource| {
+pub(in crate::protocol) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> Read<()> {
+    ProtobufMessage { body, range: 0..body.len() }.each(1, |of_resource| {
         let mut attributes = Document::default();
         of_resource.each(1, |resource| resource.each(1, |pair| pair.attribute(&mut attributes)))?;
         let resource = super::resource(attributes);
         of_resource.each(2, |of_scope| {
             let mut scope = RawRecord::default();
             of_scope.each(1, |message| message.scope().map(|read| scope = read))?;
-            of_scope.each(2, |log| log.log()?.take(gather, &resource, &scope))
+            of_scope.each(2, |log| log.log()?.take(collector, &resource, &scope))
         })
     })
 }

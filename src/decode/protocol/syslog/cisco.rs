@@ -7,7 +7,7 @@
 //!   sw-a: 2026 Dec 21 20:00:00 UTC: %ETHPORT-5-IF_UP: text                                     NX-OS
 //! ```
 
-use millpond_base::time::{Moment, Time};
+use millpond_base::time::{TimeContext, ParsedTime};
 
 use super::is_number;
 
@@ -15,14 +15,14 @@ use super::is_number;
 const HEADER_BYTES_MAX: usize = 192;
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Header<'m> {
+pub(super) struct CiscoHeader<'m> {
     pub(super) sequence: Option<&'m str>,
     pub(super) host: Option<&'m str>,
     /// The card of an IOS XR router. `process` is the process on that card.
     pub(super) node: Option<&'m str>,
     pub(super) process: Option<&'m str>,
     /// The timestamp and its original text.
-    pub(super) time: Option<(Time, &'m str)>,
+    pub(super) time: Option<(ParsedTime, &'m str)>,
     /// The uptime that some devices write instead of a timestamp, such as `1w2d` or `00:04:11`.
     pub(super) uptime: Option<&'m str>,
 }
@@ -40,10 +40,10 @@ fn is_uptime(word: &str) -> bool {
 }
 
 /// Splits a message into its header and its text, which starts with the code. Returns `None` unless it comes directly from a Cisco device.
-pub(super) fn split<'m>(message: &'m str, moment: &Moment) -> Option<(Header<'m>, &'m str)> {
+pub(super) fn split<'m>(message: &'m str, time_context: &TimeContext) -> Option<(CiscoHeader<'m>, &'m str)> {
     let code = memchr::memchr(b'%', &message.as_bytes()[..message.len().min(HEADER_BYTES_MAX)])?;
     is_code(&message[code + 1..]).then_some(())?;
-    let (mut header, mut rest, mut follows_time) = (Header::default(), &message[..code], false);
+    let (mut header, mut rest, mut follows_time) = (CiscoHeader::default(), &message[..code], false);
     loop {
         let is_attached = follows_time && rest.starts_with(' ');
         rest = rest.trim_start_matches([' ', ':']);
@@ -52,11 +52,11 @@ pub(super) fn split<'m>(message: &'m str, moment: &Moment) -> Option<(Header<'m>
         }
         // A leading dot means that NTP synchronization was lost, and an asterisk that the clock was never set.
         let written = rest.trim_start_matches(['*', '.']);
-        if let Some((time, length)) = moment.parse_start(written.as_bytes()) {
+        if let Some((time, length)) = time_context.parse_start(written.as_bytes()) {
             // A second timestamp means that a relay has prepended its own header.
             header.time.is_none().then_some(())?;
             let (whole, after) = rest.split_at(rest.len() - written.len() + length);
-            header.time = Some((if rest.starts_with('*') { Time::Invalid } else { time }, whole));
+            header.time = Some((if rest.starts_with('*') { ParsedTime::Invalid } else { time }, whole));
             (rest, follows_time) = (after, true);
             continue;
         }
@@ -90,23 +90,23 @@ mod tests {
     #[test]
     fn host_and_time_are_parsed_for_each_device_family() {
         for (header, host, time) in [
-            ("73: 000069: Dec 21 20:00:00 UTC: ", None, Some(Time::At(AT))),
-            ("74: sw-a: 000070: .Dec 21 21:00:00 CET: ", Some("sw-a"), Some(Time::At(AT))),
-            ("75: sw-a: Dec 21 20:00:00 Lisbon: ", Some("sw-a"), Some(Time::At(AT))),
-            ("76: *Mar  1 00:04:11.123: ", None, Some(Time::Invalid)),
+            ("73: 000069: Dec 21 20:00:00 UTC: ", None, Some(ParsedTime::At(AT))),
+            ("74: sw-a: 000070: .Dec 21 21:00:00 CET: ", Some("sw-a"), Some(ParsedTime::At(AT))),
+            ("75: sw-a: Dec 21 20:00:00 Lisbon: ", Some("sw-a"), Some(ParsedTime::At(AT))),
+            ("76: *Mar  1 00:04:11.123: ", None, Some(ParsedTime::Invalid)),
             ("77: 10.0.0.1: 1w2d: ", Some("10.0.0.1"), None),
             ("78: 00:04:11: ", None, None),
-            ("79: sw-a RP/0/RSP0/CPU0:Dec 21 20:00:00 UTC: config[65]: ", Some("sw-a"), Some(Time::At(AT))),
-            ("Dec 21 2026 20:00:00 fw-a : ", Some("fw-a"), Some(Time::At(AT))),
-            ("Dec 21 2026 20:00:00: ", None, Some(Time::At(AT))),
-            ("2026-12-21T20:00:00Z fw : ", Some("fw"), Some(Time::At(AT))),
+            ("79: sw-a RP/0/RSP0/CPU0:Dec 21 20:00:00 UTC: config[65]: ", Some("sw-a"), Some(ParsedTime::At(AT))),
+            ("Dec 21 2026 20:00:00 fw-a : ", Some("fw-a"), Some(ParsedTime::At(AT))),
+            ("Dec 21 2026 20:00:00: ", None, Some(ParsedTime::At(AT))),
+            ("2026-12-21T20:00:00Z fw : ", Some("fw"), Some(ParsedTime::At(AT))),
             ("fw-a ", Some("fw-a"), None),
-            (": 2026 Dec 21 20:00:00 UTC: ", None, Some(Time::At(AT))),
-            ("2026 Dec 21 20:00:00 nexus ", Some("nexus"), Some(Time::At(AT))),
+            (": 2026 Dec 21 20:00:00 UTC: ", None, Some(ParsedTime::At(AT))),
+            ("2026 Dec 21 20:00:00 nexus ", Some("nexus"), Some(ParsedTime::At(AT))),
             ("", None, None),
         ] {
             let message = format!("{header}%SYS-5-CONFIG_I: text");
-            let (read, text) = split(&message, &Moment::utc(AT)).unwrap_or_else(|| panic!("{header}"));
+            let (read, text) = split(&message, &TimeContext::utc(AT)).unwrap_or_else(|| panic!("{header}"));
             assert_eq!((read.host, read.time.map(|(time, _)| time)), (host, time), "{header}");
             assert_eq!(text, "%SYS-5-CONFIG_I: text");
         }
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn ordinary_message_that_quotes_a_code_is_not_parsed_as_cisco() {
         for message in ["Dec 21 20:00:00 web-1 app[7]: %SYS-5-CONFIG_I: x", "Dec 21 20:00:00 web-1 app: 5% done: x"] {
-            assert_eq!(split(message, &Moment::utc(AT)), None, "{message}");
+            assert_eq!(split(message, &TimeContext::utc(AT)), None, "{message}");
         }
     }
 }

@@ -19,12 +19,12 @@ use millpond_base::limits::{
     LABEL_NAME_BYTES_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX, REQUEST_BYTES_MAX,
 };
 use millpond_base::record::Text;
-use millpond_base::time::{MONTHS, Moment, Time};
+use millpond_base::time::{MONTHS, TimeContext, ParsedTime};
 
-use super::gather::Gather;
+use super::collector::RecordCollector;
 use super::{Framer, Framing, ProtocolError};
 use crate::encoding;
-use crate::json::within;
+use crate::json::text_in_body;
 use crate::normalize::{Level, Pairs, RawRecord, SEVERITIES};
 
 const FACILITIES: [&str; 24] = [
@@ -37,7 +37,7 @@ const WORD_BYTES_MAX: usize = 255;
 const REGISTERED_IDS: [&str; 3] = ["timeQuality", "origin", "meta"];
 const ID_BYTES_MAX: usize = 32;
 /// The length of an RFC 3164 timestamp such as `Dec 21 20:00:00`.
-const OLD_TIME_BYTES: usize = 15;
+const RFC3164_TIMESTAMP_BYTES: usize = 15;
 const DAY: i64 = 86_400 * 1_000_000_000;
 
 /// Strips a leading priority such as `<14>`. Returns `None` if there is none.
@@ -49,7 +49,7 @@ pub(super) fn after_priority(bytes: &[u8]) -> Option<&[u8]> {
 
 /// Returns the range of an octet-counted message. The length must be followed by a priority, because other lines may also start with a
 /// number.
-pub(super) fn counted(bytes: &[u8]) -> Option<Range<usize>> {
+pub(super) fn octet_counted(bytes: &[u8]) -> Option<Range<usize>> {
     let digits = bytes.iter().take(18).take_while(|byte| byte.is_ascii_digit()).count();
     after_priority(bytes[digits..].strip_prefix(b" ")?)?;
     let length = std::str::from_utf8(&bytes[..digits]).ok()?.parse::<usize>().ok()?;
@@ -65,12 +65,12 @@ pub(super) fn starts_message(line: &[u8]) -> bool {
         _ => false,
     };
     after_priority(line).is_some()
-        || counted(line).and_then(|message| after_priority(&line[message.start..])).is_some_and(is_header)
+        || octet_counted(line).and_then(|message| after_priority(&line[message.start..])).is_some_and(is_header)
 }
 
 /// Converts a datagram to octet-counted framing. If it has no priority, adds RFC 3164's default.
 pub fn framed(datagram: &[u8]) -> Vec<u8> {
-    let message = counted(datagram)
+    let message = octet_counted(datagram)
         .filter(|message| message.end == datagram.len())
         .map_or(datagram, |message| &datagram[message]);
     let priority = if after_priority(message).is_some() { "" } else { "<13>" };
@@ -116,33 +116,33 @@ fn quoted(text: &str) -> Option<(String, &str)> {
 }
 
 /// The parser state for one message.
-struct Message<'m, 'g> {
+struct SyslogParser<'m, 'g> {
     whole: &'m Text,
-    gather: &'m mut Gather<'g>,
+    collector: &'m mut RecordCollector<'g>,
     /// A clock set one day ahead. Time zones are less than a day ahead of UTC, so any local time still parses.
-    tomorrow: &'m Moment,
+    tomorrow: &'m TimeContext,
     host: Option<&'m str>,
     severity: Option<u8>,
-    found: RawRecord,
+    raw_record: RawRecord,
 }
 
-impl<'m> Message<'m, '_> {
+impl<'m> SyslogParser<'m, '_> {
     fn part(&self, part: Option<&str>) -> Option<Text> {
-        part.filter(|part| *part != "-").map(|part| within(self.whole.buffer(), part))
+        part.filter(|part| *part != "-").map(|part| text_in_body(self.whole.buffer(), part))
     }
 
     fn field(&mut self, name: &'static str, part: Option<&str>) {
-        self.found.field(name, self.part(part));
+        self.raw_record.field(name, self.part(part));
     }
 
     fn flag(&mut self, what: &'static str) {
-        self.found.field("syslog_error", Some(Text::from_static(what)));
+        self.raw_record.field("syslog_error", Some(Text::from_static(what)));
     }
 
     /// Sets the timestamp. If it is invalid or too far in the future, also keeps the original as a field.
-    fn time(&mut self, time: Time, written: &str) {
-        self.found.time = time;
-        if time.nanos().is_none_or(|time| self.gather.is_ahead(time)) {
+    fn time(&mut self, time: ParsedTime, written: &str) {
+        self.raw_record.time = time;
+        if time.nanos().is_none_or(|time| self.collector.is_ahead(time)) {
             self.field("timestamp", Some(written));
         }
     }
@@ -150,17 +150,17 @@ impl<'m> Message<'m, '_> {
     fn priority(&mut self, text: &'m str) -> Option<&'m str> {
         let (digits, rest) = text.strip_prefix('<')?.split_once('>').filter(|(digits, _)| is_number(digits))?;
         let priority: u8 = digits.parse().ok()?;
-        self.found.field("facility", Some(Text::from_static(FACILITIES.get(usize::from(priority >> 3))?)));
-        self.found.field("severity", Some(Text::from_static(SEVERITIES[usize::from(priority & 7)])));
+        self.raw_record.field("facility", Some(Text::from_static(FACILITIES.get(usize::from(priority >> 3))?)));
+        self.raw_record.field("severity", Some(Text::from_static(SEVERITIES[usize::from(priority & 7)])));
         self.severity = Some(priority & 7);
         Some(rest)
     }
 
     /// Parses an RFC 5424 header and returns the message text.
-    fn modern(&mut self, text: &'m str) -> Option<&'m str> {
+    fn parse_rfc5424(&mut self, text: &'m str) -> Option<&'m str> {
         let (mut words, mut rest) = ([""; 5], text.strip_prefix("1 ")?);
-        for place in &mut words {
-            (*place, rest) = word(rest)?;
+        for slot in &mut words {
+            (*slot, rest) = word(rest)?;
         }
         let [written, host, application, process, id] = words;
         // Without a date or `-` here, this is just text that starts with "1 ".
@@ -171,12 +171,12 @@ impl<'m> Message<'m, '_> {
             _ => return None,
         }
         self.host = Some(host);
-        self.found.label("service_name", self.part(Some(application)));
+        self.raw_record.label("service_name", self.part(Some(application)));
         self.field("procid", Some(process));
         self.field("msgid", Some(id));
         match self.structured(rest) {
             Some((fields, text)) => {
-                self.found.fields.extend(fields);
+                self.raw_record.fields.extend(fields);
                 rest = text;
             }
             None if rest.starts_with('[') => self.flag("the structured data is left in the text"),
@@ -198,7 +198,7 @@ impl<'m> Message<'m, '_> {
                     id.contains('@') || REGISTERED_IDS.contains(&id) || !fields.is_empty() || rest.starts_with("][");
                 (is_element && (1..=ID_BYTES_MAX).contains(&id.len()) && fields.len() < METADATA_FIELDS_MAX - 8)
                     .then_some(())?;
-                fields.push((within(self.whole.buffer(), id), Text::from_static("true")));
+                fields.push((text_in_body(self.whole.buffer(), id), Text::from_static("true")));
             }
             while let Some(parameter) = rest.strip_prefix(' ') {
                 let (name, after) =
@@ -206,8 +206,8 @@ impl<'m> Message<'m, '_> {
                 let value;
                 (value, rest) = quoted(after.strip_prefix('"')?)?;
                 let is_taken =
-                    fields.iter().chain(&self.found.fields).any(|(has, _)| has.as_bytes() == name.as_bytes());
-                let name = if is_taken { format!("{id}.{name}").into() } else { within(self.whole.buffer(), name) };
+                    fields.iter().chain(&self.raw_record.fields).any(|(has, _)| has.as_bytes() == name.as_bytes());
+                let name = if is_taken { format!("{id}.{name}").into() } else { text_in_body(self.whole.buffer(), name) };
                 (name.len() < LABEL_NAME_BYTES_MAX / 8 && fields.len() < METADATA_FIELDS_MAX - 8).then_some(())?;
                 fields.push((name, value.into()));
             }
@@ -218,27 +218,27 @@ impl<'m> Message<'m, '_> {
     }
 
     /// Parses an RFC 3164-style timestamp at the start of `text`. Also returns its length.
-    fn old_time(&self, text: &str) -> Option<(i64, usize)> {
-        let moment = self.tomorrow;
-        let longest = moment.read_start(text.as_bytes());
+    fn rfc3164_timestamp(&self, text: &str) -> Option<(i64, usize)> {
+        let time_context = self.tomorrow;
+        let longest = time_context.parse_start_unambiguous(text.as_bytes());
         let is_closed = |(_, length): &(i64, usize)| {
             let (time, rest) = text.split_at(*length);
             rest.starts_with(':')
                 || rest.starts_with(' ') && !time.rsplit(' ').next().unwrap_or(time).starts_with(char::is_alphabetic)
         };
         // A host name may look like a time zone or AM/PM, so a trailing word belongs to the timestamp only if a colon follows.
-        let exactly = |time: &str| moment.read_start(time.as_bytes()).filter(|(_, length)| *length == time.len());
-        let usual = || exactly(text.get(..OLD_TIME_BYTES).filter(|_| text[OLD_TIME_BYTES..].starts_with(' '))?);
+        let exactly = |time: &str| time_context.parse_start_unambiguous(time.as_bytes()).filter(|(_, length)| *length == time.len());
+        let usual = || exactly(text.get(..RFC3164_TIMESTAMP_BYTES).filter(|_| text[RFC3164_TIMESTAMP_BYTES..].starts_with(' '))?);
         longest.filter(is_closed).or_else(usual).or_else(|| exactly(word(text)?.0))
     }
 
     /// Parses a timestamp and the sequence number and host that some devices put before it. Returns the remaining text.
-    fn old_header(&mut self, text: &'m str) -> Option<&'m str> {
+    fn rfc3164_prefix(&mut self, text: &'m str) -> Option<&'m str> {
         let (mut rest, mut sequence, mut host) = (text, None, None);
         loop {
             let written = rest.trim_start_matches(['*', '.', ' ']);
-            if let Some((time, length)) = self.old_time(written) {
-                let time = if rest.starts_with('*') { Time::Invalid } else { Time::At(time) };
+            if let Some((time, length)) = self.rfc3164_timestamp(written) {
+                let time = if rest.starts_with('*') { ParsedTime::Invalid } else { ParsedTime::At(time) };
                 self.time(time, &written[..length]);
                 self.field("sequence", sequence);
                 self.host = host;
@@ -259,7 +259,7 @@ impl<'m> Message<'m, '_> {
             self.time(time, written);
         }
         self.host = header.host;
-        let cisco::Header { sequence, node, process, uptime, .. } = header;
+        let cisco::CiscoHeader { sequence, node, process, uptime, .. } = header;
         for (name, value) in [("sequence", sequence), ("node", node), ("process", process), ("uptime", uptime)] {
             self.field(name, value);
         }
@@ -267,8 +267,8 @@ impl<'m> Message<'m, '_> {
     }
 
     /// Parses whatever parts of an RFC 3164 header are present and returns the message text.
-    fn old(&mut self, text: &'m str) -> &'m str {
-        let timed = self.old_header(text);
+    fn parse_rfc3164(&mut self, text: &'m str) -> &'m str {
+        let timed = self.rfc3164_prefix(text);
         let mut rest = timed.map_or(text, |rest| rest.trim_start_matches([':', ' ']));
         let is_host = |name: &str| {
             !name.ends_with(':') && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte))
@@ -283,18 +283,18 @@ impl<'m> Message<'m, '_> {
             timed.is_some() || process.is_some() || name.starts_with(char::is_lowercase)
         };
         let Some((application, process, rest)) = tag(rest).filter(is_sure) else { return rest };
-        self.found.label("service_name", self.part(Some(application)));
+        self.raw_record.label("service_name", self.part(Some(application)));
         self.field("procid", process);
         rest
     }
 }
 
-fn found(whole: &Text, tomorrow: &Moment, gather: &mut Gather<'_>) -> RawRecord {
-    let found =
+fn raw_record(whole: &Text, tomorrow: &TimeContext, collector: &mut RecordCollector<'_>) -> RawRecord {
+    let raw_record =
         RawRecord { service: Some(Text::from_static("syslog")), fields: Vec::with_capacity(4), ..RawRecord::default() };
-    let (mut message, line) = (Message { whole, gather, tomorrow, host: None, severity: None, found }, whole.as_str());
+    let (mut message, line) = (SyslogParser { whole, collector, tomorrow, host: None, severity: None, raw_record }, whole.as_str());
     let text = match message.priority(line) {
-        Some(rest) => message.modern(rest).or_else(|| message.cisco(rest)).unwrap_or_else(|| message.old(rest)),
+        Some(rest) => message.parse_rfc5424(rest).or_else(|| message.cisco(rest)).unwrap_or_else(|| message.parse_rfc3164(rest)),
         None => {
             message.flag("it has no priority");
             line
@@ -303,19 +303,19 @@ fn found(whole: &Text, tomorrow: &Moment, gather: &mut Gather<'_>) -> RawRecord 
     if text.len() > LINE_BYTES_MAX {
         message.flag("the text was cut");
     }
-    message.found.label("host", message.part(message.host));
+    message.raw_record.label("host", message.part(message.host));
     // The first two fields are the facility and the severity.
-    let data = message.found.fields.get(2..).unwrap_or_default();
+    let data = message.raw_record.fields.get(2..).unwrap_or_default();
     let level = message.severity.map(|severity| Level::of_priority(severity, data, text.as_bytes()));
-    RawRecord { level, text: within(whole.buffer(), text), ..message.found }
+    RawRecord { level, text: text_in_body(whole.buffer(), text), ..message.raw_record }
 }
 
 /// Decodes a batch of messages. The last one may be unterminated.
-pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
+pub(super) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> Result<(), ProtocolError> {
     let (mut framer, mut rest) = (Framer::new(Framing::Syslog), &body[..]);
-    let tomorrow = Moment { now: gather.moment().now.saturating_add(DAY), ..gather.moment().clone() };
+    let tomorrow = TimeContext { now: collector.time_context().now.saturating_add(DAY), ..collector.time_context().clone() };
     while !rest.is_empty() {
-        let (frame, count) = (framer.next(rest)?.unwrap_or(rest.len()), counted(rest));
+        let (frame, count) = (framer.next(rest)?.unwrap_or(rest.len()), octet_counted(rest));
         let message = &rest[count.as_ref().map_or(0, |message| message.start)..frame];
         let message = message.strip_suffix(b"\0").unwrap_or(message);
         let mut message = message.strip_suffix(b"\n").unwrap_or(message);
@@ -327,12 +327,12 @@ pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), Protoc
         }
         let text = encoding::text(&body.slice_ref(message));
         if !text.is_empty() {
-            let mut found = found(&text, &tomorrow, gather);
-            found.field(
+            let mut raw_record = raw_record(&text, &tomorrow, collector);
+            raw_record.field(
                 "syslog_error",
                 count.filter(|message| message.end > frame).map(|_| Text::from_static("it broke off")),
             );
-            gather.take(Ok(found)).map(drop)?;
+            collector.add(Ok(raw_record)).map(drop)?;
         }
         rest = &rest[frame..];
     }

@@ -9,15 +9,15 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::{NOW, decode};
-use crate::protocol::{Acceptance, BodyKind, Framer, Framing, GelfDatagrams, Preset, Verdict};
+use crate::protocol::{TimestampBounds, BodyKind, Framer, Framing, GelfReassembler, DecodeOptions, ErrorStatus};
 
 const HOUR: i64 = 3_600_000_000_000;
 
 /// Decodes a body with exactly one record. Returns its labels and the record.
 fn only(kind: BodyKind, body: impl Into<Vec<u8>>) -> (String, Record) {
-    let intake = decode(kind, body).unwrap();
-    assert_eq!((intake.accepted, intake.refusals.total()), (1, 0), "{}", intake.refusals);
-    (intake.streams[0].labels.to_string(), intake.streams[0].records[0].clone())
+    let request = decode(kind, body).unwrap();
+    assert_eq!((request.accepted, request.refusals.total()), (1, 0), "{}", request.refusals);
+    (request.streams[0].labels.to_string(), request.streams[0].records[0].clone())
 }
 
 fn has(record: &Record, name: &str, value: &str) -> bool {
@@ -42,16 +42,16 @@ fn rfc3164_timestamp_is_within_the_last_year_for_any_host_name() {
 fn syslog_timestamp_is_kept_if_only_the_local_clock_is_behind() {
     let read = |latest| {
         let (body, acceptance) =
-            ("<14>1 2026-11-19T06:00:00Z - - - - - text".into(), Acceptance { now: NOW, latest, oldest: None });
-        let intake = crate::protocol::decode(BodyKind::Syslog, &body, &acceptance, &Preset::default()).unwrap();
-        (intake.streams[0].records[0].timestamp, intake.refusals.repairs.len() == 1)
+            ("<14>1 2026-11-19T06:00:00Z - - - - - text".into(), TimestampBounds { now: NOW, latest, oldest: None });
+        let request = crate::protocol::decode(BodyKind::Syslog, &body, &acceptance, &DecodeOptions::default()).unwrap();
+        (request.streams[0].records[0].timestamp, request.refusals.repairs.len() == 1)
     };
     assert_eq!([read(NOW + 6 * HOUR), read(NOW)], [(NOW + 6 * HOUR, false), (NOW, true)]);
 }
 
 #[test]
 fn request_key_matches_the_first_release_only_if_decoding_is_unchanged() {
-    let has_new_key = |kind, body: &str| decode(kind, body).unwrap().decisions != 0;
+    let has_new_key = |kind, body: &str| decode(kind, body).unwrap().decisions_hash != 0;
     let record = |members: &str| has_new_key(BodyKind::Json, &format!(r#"{{"ts":1,"msg":"x",{members}}}"#));
     assert!(!record(r#""app":"a","level":"warn","ids":[1]"#));
     for members in [r#""host":"h""#, r#""user":{"id":7},"service":{"name":"a"}"#, r#""a.b":1,"a_b":2"#, r#""n":NaN"#] {
@@ -70,8 +70,8 @@ fn request_key_matches_the_first_release_only_if_decoding_is_unchanged() {
 #[test]
 fn documents_around_a_non_object_item_are_accepted_once() {
     for body in [r#"[{"message":"a"}, 7, {"message":"b"}]"#, r#"{"message":"a"} 7 {"message":"b"}"#] {
-        let intake = decode(BodyKind::Datadog, body).unwrap();
-        assert_eq!((intake.accepted, intake.refusals.total()), (2, 1), "{body}");
+        let request = decode(BodyKind::Datadog, body).unwrap();
+        assert_eq!((request.accepted, request.refusals.total()), (2, 1), "{body}");
     }
     for body in ["[{}", "[{},]", "[{}{}]", "[{}]x", "{},{}"] {
         assert!(decode(BodyKind::Datadog, body).is_err(), "{body}");
@@ -112,10 +112,10 @@ fn small_body_that_expands_too_much_is_rejected() {
     let otlp = format!(
         r#"{{"resourceLogs":[{{"resource":{{"attributes":[{attribute}]}},"scopeLogs":[{{"logRecords":[{records}]}}]}}]}}"#
     );
-    assert_eq!(decode(BodyKind::OtlpJson, otlp).unwrap_err().verdict(), Verdict::TooLarge);
+    assert_eq!(decode(BodyKind::OtlpJson, otlp).unwrap_err().status(), ErrorStatus::TooLarge);
     assert_eq!(
-        decode(BodyKind::Bulk, "{\"delete\":{}}\n".repeat(BULK_ITEMS_MAX + 1)).unwrap_err().verdict(),
-        Verdict::TooLarge
+        decode(BodyKind::Bulk, "{\"delete\":{}}\n".repeat(BULK_ITEMS_MAX + 1)).unwrap_err().status(),
+        ErrorStatus::TooLarge
     );
     let nested = [&b"\x93\xa1t\x01\x81\xa1k"[..], &[0x91; 100_000], b"\x01"].concat();
     assert!(only(BodyKind::Forward, nested).1.line.len() <= LINE_BYTES_MAX);
@@ -123,7 +123,7 @@ fn small_body_that_expands_too_much_is_rejected() {
 
 #[test]
 fn pending_gelf_chunks_are_limited_in_time_and_memory() {
-    let (mut datagrams, from) = (GelfDatagrams::default(), IpAddr::from([127, 0, 0, 1]));
+    let (mut datagrams, from) = (GelfReassembler::default(), IpAddr::from([127, 0, 0, 1]));
     let mut take = |seconds, id: u64, number, data: &[u8]| {
         let chunk = [&b"\x1e\x0f"[..], &id.to_be_bytes(), &[number, 2], data].concat();
         (datagrams.take(Duration::from_secs(seconds), from, &chunk).unwrap(), datagrams.lost())
@@ -142,9 +142,9 @@ proptest! {
     fn arbitrary_bytes_are_rejected_or_counted_correctly(bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
         use BodyKind::{Bulk, Datadog, Document, Forward, Gelf, Journal, OtlpJson, OtlpProtobuf, Splunk, SplunkRaw, Syslog};
         for kind in [OtlpProtobuf, OtlpJson, Bulk, Document, Splunk, SplunkRaw, Datadog, Gelf, Journal, Syslog, Forward] {
-            if let Ok(intake) = decode(kind, bytes.clone()) {
-                let records: usize = intake.streams.iter().map(|stream| stream.records.len()).sum();
-                prop_assert_eq!(records + intake.keyed.len(), intake.accepted);
+            if let Ok(request) = decode(kind, bytes.clone()) {
+                let records: usize = request.streams.iter().map(|stream| stream.records.len()).sum();
+                prop_assert_eq!(records + request.keyed.len(), request.accepted);
             }
         }
         for framing in [Framing::Syslog, Framing::Gelf, Framing::Forward, Framing::Journal] {

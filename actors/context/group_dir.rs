@@ -1,0 +1,125 @@
+//! Serializes the blocking jobs that use the directory of one Raft group.
+//!
+//! A group's lock is created once and survives actor restarts, so jobs of an old incarnation never overlap with those of the next. A queued
+//! job occupies no thread; otherwise one busy directory could block a whole pool.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use millpond::id::ShardId;
+use tokio::sync::{OwnedMutexGuard, oneshot};
+
+use crate::env::{Env, Pool, on_panic};
+use crate::messages::ReplicaMessage;
+use crate::supervision::SelfRef;
+
+/// The job queue of one group's directory. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct GroupDir(Arc<tokio::sync::Mutex<()>>);
+
+/// The job queues of all groups. They live as long as the node, so they also survive restarts of a supervisor. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct GroupDirs(Arc<Mutex<BTreeMap<ShardId, GroupDir>>>);
+
+impl GroupDirs {
+    /// Returns the queue of a group, creating it on first use.
+    pub fn of(&self, shard: ShardId) -> GroupDir {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(shard).or_default().clone()
+    }
+}
+
+impl GroupDir {
+    /// Runs `work` on a thread pool and sends the result to the waiting replica, like [`Self::run_for`]. If the job panics, the replica
+    /// stops, because it would otherwise wait forever.
+    pub fn run(
+        &self,
+        env: &Env,
+        pool: Pool,
+        waiting: &SelfRef<ReplicaMessage>,
+        what: &'static str,
+        work: impl FnOnce() -> ReplicaMessage + Send + 'static,
+    ) {
+        let waiting = waiting.clone();
+        self.enqueue(env, pool, move || run_and_reply(&waiting, ReplicaMessage::WorkPanicked(what), work));
+    }
+
+    /// Like [`Self::run`], but awaits `input` first. The job holds the lock meanwhile, so later jobs cannot overtake it.
+    pub fn run_after<T: Send + 'static>(
+        &self,
+        env: &Env,
+        pool: Pool,
+        waiting: &SelfRef<ReplicaMessage>,
+        what: &'static str,
+        input: impl Future<Output = T> + Send + 'static,
+        work: impl FnOnce(T) -> ReplicaMessage + Send + 'static,
+    ) {
+        let (env, waiting, dir) = (env.clone(), waiting.clone(), Arc::clone(&self.0));
+        let at_once = Arc::clone(&dir).try_lock_owned();
+        tokio::spawn(async move {
+            let alone = if let Ok(alone) = at_once { alone } else { dir.lock_owned().await };
+            let input = input.await;
+            run_locked(&env, pool, alone, move || run_and_reply(&waiting, ReplicaMessage::WorkPanicked(what), || work(input)));
+        });
+    }
+
+    /// Runs `work` on a worker thread and sends the result, or `panicked`, to the waiting actor incarnation. If that incarnation has ended,
+    /// the job is skipped or its result is dropped: the next incarnation rereads the directory and schedules the remaining work.
+    pub fn run_for<M: Send + 'static>(
+        &self,
+        env: &Env,
+        waiting: &SelfRef<M>,
+        panicked: M,
+        work: impl FnOnce() -> M + Send + 'static,
+    ) {
+        let waiting = waiting.clone();
+        self.enqueue(env, Pool::Files, move || run_and_reply(&waiting, panicked, work));
+    }
+
+    /// Runs `work` on a worker thread and returns its result, or `None` if it panicked or the waiting incarnation ended before it began.
+    pub async fn run_and_wait<M: Send + 'static, T: Send + 'static>(
+        &self,
+        env: &Env,
+        waiting: &SelfRef<M>,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let waiting = waiting.clone();
+        let (done, outcome) = oneshot::channel();
+        self.enqueue(env, Pool::Files, move || {
+            if waiting.is_current() {
+                // The caller may have stopped waiting.
+                let _ = done.send(work());
+            }
+        });
+        outcome.await.ok()
+    }
+
+    /// Queues a job for the directory. Jobs reach the pool one at a time, in arrival order.
+    fn enqueue(&self, env: &Env, pool: Pool, work: impl FnOnce() + Send + 'static) {
+        let dir = Arc::clone(&self.0);
+        match Arc::clone(&dir).try_lock_owned() {
+            Ok(alone) => run_locked(env, pool, alone, work),
+            Err(_) => {
+                let env = env.clone();
+                tokio::spawn(async move { run_locked(&env, pool, dir.lock_owned().await, work) });
+            }
+        }
+    }
+}
+
+fn run_locked(env: &Env, pool: Pool, alone: OwnedMutexGuard<()>, work: impl FnOnce() + Send + 'static) {
+    let job = move || {
+        work();
+        drop(alone);
+    };
+    env.blocking.run(pool, Box::new(job));
+}
+
+fn run_and_reply<M: Send + 'static>(waiting: &SelfRef<M>, panicked: M, work: impl FnOnce() -> M) {
+    let _guard = on_panic({
+        let waiting = waiting.clone();
+        move || drop(waiting.cast(panicked))
+    });
+    if waiting.is_current() {
+        let _ = waiting.cast(work());
+    }
+}

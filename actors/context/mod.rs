@@ -1,0 +1,53 @@
+//! The handles that all actors of one node share. They are created once at boot and are cheap to clone.
+
+pub mod progress;
+pub mod group_dir;
+pub mod memory;
+pub mod registry;
+pub mod transfers;
+
+use std::sync::Arc;
+
+use millpond::cluster::Build;
+use millpond::config::Config;
+use millpond::id::DataDirId;
+use tokio::sync::Semaphore;
+
+use crate::state::NodeState;
+use crate::env::Env;
+use crate::links::Links;
+use crate::wal_writer::WalWriterMessage;
+use crate::metrics::Metrics;
+use crate::context::group_dir::GroupDirs;
+use crate::context::memory::MemoryPools;
+use crate::context::transfers::Transfers;
+use crate::supervision::{Address, TreeHandle};
+
+/// The handles that a node passes to its services and actors.
+#[derive(Clone, Debug)]
+pub struct NodeContext {
+    pub config: Arc<Config>,
+    /// The version and supported protocols of the running binary.
+    pub build: Arc<Build>,
+    /// The id of this node's data directory.
+    pub data_dir_id: DataDirId,
+    /// The job queues for the directories of local replicas.
+    pub group_dirs: GroupDirs,
+    /// The clock, randomness, disk, network and thread pools.
+    pub env: Env,
+    /// The supervision tree.
+    pub tree: TreeHandle,
+    /// The shared state: shard status, peers, disk, time and tenant rates.
+    pub state: NodeState,
+    /// The actor that writes the node's WAL.
+    pub log_writer: Address<WalWriterMessage>,
+    /// The links to the other nodes.
+    pub links: Links,
+    /// The memory pools for ingest requests and queries.
+    pub memory: MemoryPools,
+    pub metrics: Arc<Metrics>,
+    /// The leases and limits of snapshot transfers.
+    pub transfers: Transfers,
+    /// A single permit: only one shard led by this node is compacted at a time.
+    pub compaction_permit: Arc<Semaphore>,
+}

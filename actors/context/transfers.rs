@@ -1,0 +1,185 @@
+//! File leases and limits shared by all transfers to and from a node.
+//!
+//! [`Transfers`] lives as long as the node. A file that a peer is fetching is leased and cannot be deleted. The number of concurrent reads
+//! and transfers is limited, and so is their bandwidth while the node is ingesting. Scrubbers have their own rate limit. The lease lock is
+//! held while a file is deleted, so a file cannot be leased and deleted at the same time.
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use millpond::id::{BootId, ShardId};
+use millpond::limits;
+use millpond::storage::disk::{Disk, DiskFile, OpenMode};
+use millpond::transfer::{Leases, RateLimiter};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use super::progress::TransferTracker;
+
+/// The leases and limits of a node's transfers. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Transfers {
+    shared: Arc<TransferState>,
+}
+
+#[derive(Debug)]
+struct TransferState {
+    began: Instant,
+    progress: TransferTracker,
+    leases: Mutex<Leases>,
+    fetching: Mutex<RateLimiter>,
+    serving: Mutex<RateLimiter>,
+    scrubbing: Mutex<RateLimiter>,
+    reads: Arc<Semaphore>,
+    slots: Arc<Semaphore>,
+    seals: Arc<Semaphore>,
+    fetched: Arc<Semaphore>,
+}
+
+impl Transfers {
+    /// Creates the state for one run of the node, with no leases.
+    #[must_use]
+    pub fn new(boot: BootId) -> Self {
+        let limiter = RateLimiter::during_ingest(limits::TRANSFER_BYTES_PER_SECOND, limits::TRANSFER_BURST_BYTES);
+        let scrubbing = RateLimiter::new(limits::SCRUB_BYTES_PER_SECOND, limits::SCRUB_CHUNK_BYTES as u64);
+        let shared = TransferState {
+            began: Instant::now(),
+            progress: TransferTracker::default(),
+            leases: Mutex::new(Leases::new(boot.0)),
+            fetching: Mutex::new(limiter),
+            serving: Mutex::new(limiter),
+            scrubbing: Mutex::new(scrubbing),
+            reads: Arc::new(Semaphore::new(limits::TRANSFER_READS_MAX)),
+            slots: Arc::new(Semaphore::new(limits::TRANSFERS_RUNNING_MAX)),
+            seals: Arc::new(Semaphore::new(limits::BACKUP_SEALS_MAX)),
+            fetched: Arc::new(Semaphore::new(limits::FETCHED_BYTES_MAX)),
+        };
+        Self { shared: Arc::new(shared) }
+    }
+
+    /// Wraps `disk` so that leased files cannot be deleted.
+    #[must_use]
+    pub fn protect_leased_files(&self, disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
+        Arc::new(LeasedDisk { disk, transfers: self.clone() })
+    }
+
+    /// Records that the shard's replica has left this node. Its files can be deleted as soon as no peer is still fetching them.
+    pub fn replica_removed(&self, shard: ShardId) {
+        let now = self.now();
+        self.leases().on_replica_removed(now, shard);
+    }
+
+    /// Returns the progress of the transfers to this node.
+    pub fn progress(&self) -> &TransferTracker {
+        &self.shared.progress
+    }
+
+    /// Returns the time on the clock that leases and rate limiters use.
+    pub(crate) fn now(&self) -> Duration {
+        self.shared.began.elapsed()
+    }
+
+    pub(crate) fn leases(&self) -> MutexGuard<'_, Leases> {
+        self.shared.leases.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Tells the rate limiters that this node is ingesting.
+    pub fn record_ingest(&self) {
+        let now = self.now();
+        for limiter in [&self.shared.fetching, &self.shared.serving] {
+            lock(limiter).on_ingest(now);
+        }
+    }
+
+    /// Returns how long to wait before requesting `bytes` from a peer.
+    pub(crate) fn reserve(&self, bytes: u64) -> Duration {
+        lock(&self.shared.fetching).reserve(self.now(), bytes)
+    }
+
+    /// Returns how long to wait before reading `bytes` for a peer.
+    pub(crate) fn reserve_serving(&self, bytes: u64) -> Duration {
+        lock(&self.shared.serving).reserve(self.now(), bytes)
+    }
+
+    /// Returns how long to wait before scrubbing `bytes`.
+    pub(crate) fn reserve_scrub(&self, bytes: u64) -> Duration {
+        lock(&self.shared.scrubbing).reserve(self.now(), bytes)
+    }
+
+    /// Returns the permits for concurrent reads on behalf of peers.
+    pub(crate) fn reads(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.shared.reads)
+    }
+
+    /// Returns the permits for seals that the backups of peers are waiting for.
+    pub(crate) fn seals(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.shared.seals)
+    }
+
+    /// Returns the permits, one per byte, for segments fetched from a leader and not yet verified.
+    pub(crate) fn fetched(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.shared.fetched)
+    }
+
+    /// Returns the permits for concurrent transfers.
+    pub(crate) fn slots(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.shared.slots)
+    }
+}
+
+fn lock(limiter: &Mutex<RateLimiter>) -> MutexGuard<'_, RateLimiter> {
+    limiter.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A disk that refuses to delete leased files.
+#[derive(Debug)]
+struct LeasedDisk {
+    disk: Arc<dyn Disk>,
+    transfers: Transfers,
+}
+
+impl Disk for LeasedDisk {
+    fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        self.disk.open(path, mode)
+    }
+
+    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
+        self.disk.list(dir)
+    }
+
+    fn create_dir(&self, dir: &str) -> io::Result<()> {
+        self.disk.create_dir(dir)
+    }
+
+    fn remove(&self, path: &str) -> io::Result<()> {
+        let now = self.transfers.now();
+        let leases = self.transfers.leases();
+        if leases.is_leased(now, path) {
+            return Err(io::ErrorKind::ResourceBusy.into());
+        }
+        let removed = self.disk.remove(path);
+        drop(leases);
+        removed
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.disk.rename(from, to)
+    }
+
+    fn rename_dir(&self, from: &str, to: &str) -> io::Result<()> {
+        self.disk.rename_dir(from, to)
+    }
+
+    fn sync_dir(&self, dir: &str) -> io::Result<()> {
+        self.disk.sync_dir(dir)
+    }
+
+    fn free_bytes(&self) -> io::Result<u64> {
+        self.disk.free_bytes()
+    }
+
+    fn total_bytes(&self) -> io::Result<u64> {
+        self.disk.total_bytes()
+    }
+}

@@ -1,0 +1,219 @@
+//! Buffers the bytes of a stream that are not stored yet, and splits them into batches of complete messages.
+//!
+//! The boundary of a full batch depends only on the bytes. A resent stream therefore yields the same full batches, however it is
+//! fragmented.
+
+use bytes::{Bytes, BytesMut};
+use millpond::limits;
+use millpond::protocol::forward::{self, MessageHandling};
+use millpond::protocol::{Framer, Framing, OpenLines, ProtocolError};
+use tokio::time::{Instant, sleep};
+
+use crate::context::memory::MemoryReservation;
+
+/// Messages that are stored together.
+#[derive(Debug)]
+pub(super) struct Batch {
+    pub(super) body: Bytes,
+    pub(super) messages: usize,
+    /// Always `Batched`, except for some Fluent messages.
+    pub(super) handling: MessageHandling,
+}
+
+/// Selects the messages that [`StreamBuffer::next_batch`] returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Flush {
+    /// Only full batches.
+    Full,
+    /// All complete messages, unless a line that Docker has split is incomplete.
+    Complete,
+    /// All complete messages, and a syslog message that got no continuation line during a pause.
+    Paused,
+    /// All complete messages, because the stream has ended.
+    Ended,
+}
+
+#[derive(Debug)]
+pub(super) struct StreamBuffer {
+    framing: Framing,
+    framer: Framer,
+    buffer: BytesMut,
+    /// The number of complete messages at the start of the buffer. `whole` is their size in bytes.
+    messages: usize,
+    complete_bytes: usize,
+    open_lines: OpenLines,
+    /// The memory reserved for the buffer and for the last batch taken.
+    charge: MemoryReservation,
+}
+
+impl StreamBuffer {
+    pub(super) fn new(framing: Framing, charge: MemoryReservation) -> Self {
+        let (framer, open_lines) = (Framer::new(framing), OpenLines::default());
+        Self { framing, framer, buffer: BytesMut::new(), messages: 0, complete_bytes: 0, open_lines, charge }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.buffer.len()
+    }
+
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.buffer
+    }
+
+    /// Returns true if it holds a syslog message that may get a continuation line, or the first parts of a line that Docker has split.
+    pub(super) fn awaits_continuation(&self) -> bool {
+        self.framer.if_not_continued().is_some() || !self.open_lines.is_empty()
+    }
+
+    /// A batch may grow to twice its limit, so that it does not end within a line that Docker has split.
+    fn is_full(&self) -> bool {
+        let factor = if self.open_lines.is_empty() { 1 } else { 2 };
+        self.complete_bytes >= factor * limits::STREAM_BATCH_BYTES || self.messages >= factor * limits::STREAM_BATCH_MESSAGES
+    }
+
+    /// Returns true if it holds only the start of a Fluent message, and that is too large to keep in memory.
+    pub(super) fn needs_spool(&self) -> bool {
+        self.complete_bytes == 0 && self.is_overflowing()
+    }
+
+    fn is_overflowing(&self) -> bool {
+        // A spooled message is stored in pieces. Spool only messages that are always stored that way, or a retry could have different parts
+        // under the same key.
+        let most = if self.has_free_memory() { limits::SPOOL_FROM_BYTES } else { limits::STREAM_BATCH_BYTES };
+        self.framing == Framing::Forward && self.buffer.len() - self.complete_bytes > most
+    }
+
+    /// Releases the memory reserved for bytes that were taken.
+    pub(super) fn release(&mut self) {
+        self.charge.shrink_to(self.buffer.len() as u64);
+    }
+
+    /// Streams leave half of the request memory free, because storing their data needs memory too.
+    fn has_free_memory(&self) -> bool {
+        self.charge.pool().available() >= self.charge.pool().planned() / 2
+    }
+
+    /// Appends bytes, waiting for free memory. An inbox that holds a lot of memory fails after a timeout, because others may be waiting for
+    /// that memory.
+    pub(super) async fn feed(&mut self, piece: &[u8]) -> Result<(), ProtocolError> {
+        let since = Instant::now();
+        while !(self.has_free_memory() && self.charge.grow(piece.len() as u64)) {
+            if since.elapsed() > limits::RELAY_TIMEOUT && self.charge.bytes() >= limits::BODY_STALLED_BYTES_MAX {
+                return Err(ProtocolError::OutOfMemory);
+            }
+            sleep(limits::RELAY_RETRY).await;
+        }
+        self.buffer.extend_from_slice(piece);
+        Ok(())
+    }
+
+    /// Returns the next batch that is ready. If memory is short, a partial batch is ready too. Messages that precede corrupt data are
+    /// returned before its error.
+    pub(super) fn next_batch(&mut self, flush: Flush) -> Result<Option<Batch>, ProtocolError> {
+        self.release();
+        let is_due = matches!(flush, Flush::Paused | Flush::Ended) || !self.has_free_memory() || self.is_overflowing();
+        while !self.is_full() {
+            let is_due = is_due || flush == Flush::Complete && self.open_lines.is_empty();
+            let length = match self.framer.next(&self.buffer[self.complete_bytes..]) {
+                Ok(Some(length)) => length,
+                Ok(None) if flush == Flush::Paused && self.framer.if_not_continued().is_some() => {
+                    self.complete_bytes += self.framer.if_not_continued().unwrap_or_default();
+                    self.messages += 1;
+                    break;
+                }
+                Ok(None) if !is_due || self.complete_bytes == 0 => return Ok(None),
+                Err(error) if self.complete_bytes == 0 => return Err(error),
+                Ok(None) | Err(_) => break,
+            };
+            if self.framing == Framing::Forward
+                && let handling = forward::handling(&self.buffer[self.complete_bytes..][..length])
+                && handling != MessageHandling::Batched
+            {
+                if self.complete_bytes > 0 {
+                    break;
+                }
+                return Ok(Some(Batch { messages: 1, body: self.take(length), handling }));
+            }
+            self.open_lines.observe(self.framing, &self.buffer[self.complete_bytes..][..length]);
+            self.complete_bytes += length;
+            self.messages += 1;
+        }
+        Ok(Some(Batch { messages: self.messages, body: self.take(self.complete_bytes), handling: MessageHandling::Batched }))
+    }
+
+    /// Takes the bytes that remain when the stream has ended.
+    pub(super) fn rest(&mut self) -> Option<Bytes> {
+        (!self.buffer.is_empty()).then(|| self.take(self.buffer.len()))
+    }
+
+    /// Takes bytes from the start of the buffer. Their memory stays reserved until the next [`StreamBuffer::release`] or batch.
+    pub(super) fn take(&mut self, bytes: usize) -> Bytes {
+        let taken = self.buffer.split_to(bytes).freeze();
+        (self.complete_bytes, self.messages, self.framer) = (0, 0, Framer::new(self.framing));
+        self.open_lines = OpenLines::default();
+        // Do not let a small remainder keep a large allocation alive.
+        if self.buffer.len() <= taken.len() {
+            self.buffer = BytesMut::from(&self.buffer[..]);
+        }
+        taken
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::context::memory::MemoryPool;
+
+    async fn batches(framing: Framing, stream: &[u8], piece: usize) -> Vec<Result<usize, ProtocolError>> {
+        let (mut inbox, mut all) = (StreamBuffer::new(framing, MemoryPool::new(1 << 30).reserve(0).unwrap()), Vec::new());
+        for piece in stream.chunks(piece) {
+            inbox.feed(piece).await.unwrap();
+            while let Some(batch) = inbox.next_batch(Flush::Full).transpose().filter(|_| all.iter().all(Result::is_ok)) {
+                all.push(batch.map(|batch| batch.body.len()));
+            }
+        }
+        all
+    }
+
+    #[tokio::test]
+    async fn full_batches_do_not_depend_on_fragmentation() {
+        let stream = format!("MESSAGE={}\n\n", "x".repeat(300)).repeat(10_000).into_bytes();
+        let whole = batches(Framing::Journal, &stream, usize::MAX).await;
+        assert_eq!(whole.len(), 2);
+        assert_eq!(batches(Framing::Journal, &stream, 777).await, whole);
+    }
+
+    #[tokio::test]
+    async fn messages_before_corrupt_data_are_returned() {
+        let all = batches(Framing::Journal, b"A=good\n\nno field\n", 100).await;
+        assert!(matches!(all[..], [Ok(8), Err(ProtocolError::Corrupt { .. })]), "{all:?}");
+    }
+
+    #[tokio::test]
+    async fn a_split_docker_line_waits_for_its_last_part_until_a_pause() {
+        let mut inbox = StreamBuffer::new(Framing::Journal, MemoryPool::new(1 << 30).reserve(0).unwrap());
+        let mut next = async |is_last: Option<bool>, flush| {
+            let text = "x".repeat(16 << 10);
+            let part = |last| format!("CONTAINER_PARTIAL_ID=a\nCONTAINER_PARTIAL_LAST={last}\nMESSAGE={text}\n\n");
+            inbox.feed(is_last.map(part).unwrap_or_default().as_bytes()).await.unwrap();
+            inbox.next_batch(flush).unwrap().map(|batch| batch.messages)
+        };
+        assert_eq!(next(Some(false), Flush::Complete).await, None);
+        assert_eq!(next(Some(true), Flush::Complete).await, Some(2));
+        assert_eq!(next(Some(false), Flush::Complete).await, None);
+        assert_eq!(next(None, Flush::Paused).await, Some(1));
+    }
+
+    #[tokio::test]
+    async fn a_syslog_message_waits_for_continuation_lines_until_a_pause() {
+        let mut inbox = StreamBuffer::new(Framing::Syslog, MemoryPool::new(1 << 30).reserve(0).unwrap());
+        let mut next = async |bytes: &[u8], flush| {
+            inbox.feed(bytes).await.unwrap();
+            inbox.next_batch(flush).unwrap().map(|batch| batch.body)
+        };
+        assert_eq!(next(b"<13>one\n<13>two\n", Flush::Complete).await.unwrap(), "<13>one\n");
+        assert_eq!(next(b"  more\n<1", Flush::Complete).await, None);
+        assert_eq!(next(b"", Flush::Paused).await.unwrap(), "<13>two\n  more\n");
+        assert_eq!(next(b"3>three\0", Flush::Complete).await.unwrap(), "<13>three\0");
+    }
+}

@@ -1,0 +1,155 @@
+//! The handshake between nodes: encodes this node's hello message, and decodes and validates those of its peers.
+//!
+//! A hello is a sequence of MessagePack values. The first describes the build, and the second is the build-specific payload. The format of
+//! the first never changes, so two builds that cannot decode each other's payload can still report the mismatch. An optional third value
+//! holds the generations of data directories. If the cluster version allows it, a fourth holds the bytes that the node has admitted for
+//! rate-limited tenants. Builds that do not know these two values ignore them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use millpond::cluster::{Build, Formation, Hello};
+use millpond::id::{BootId, ClusterId, ClusterVersion, NodeId};
+
+use crate::state::{Announcement, UsageReport};
+
+/// The state needed to build this node's hello and to validate those of its peers.
+#[derive(Debug)]
+pub struct Handshake {
+    formation: Formation,
+    boot: BootId,
+    build: Arc<Build>,
+    wait_reason: Option<FormationWait>,
+}
+
+/// A decoded hello from a peer.
+#[derive(Debug)]
+pub struct DecodedHello {
+    pub hello: Hello,
+    pub announced: Announcement,
+    pub build: Build,
+    /// The bytes that the peer has admitted for rate-limited tenants.
+    pub usage: UsageReport,
+}
+
+/// The reason why a node has not joined a cluster yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FormationWait {
+    /// Whether the cluster exists but its membership does not list this node's data directory.
+    pub not_member: bool,
+    /// A message with the cause and the operator's next step.
+    pub why: String,
+}
+
+impl Handshake {
+    pub fn new(formation: Formation, boot: BootId, build: Arc<Build>) -> Self {
+        Self { formation, boot, build, wait_reason: None }
+    }
+
+    /// Sets or clears the reason why the node is waiting.
+    #[must_use]
+    pub fn with_wait_reason(self, wait_reason: Option<FormationWait>) -> Self {
+        Self { wait_reason, ..self }
+    }
+
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.formation.cluster()
+    }
+
+    /// Returns the reason why this node has not joined a cluster yet.
+    pub fn wait_reason(&self) -> Option<&FormationWait> {
+        self.wait_reason.as_ref()
+    }
+
+    /// Encodes this node's hello.
+    ///
+    /// `cluster_version` is the cluster version. Builds that do not support it will be rejected.
+    pub fn encode_hello(&self, announced: &Announcement, usage: &UsageReport, cluster_version: ClusterVersion) -> Bytes {
+        let mut bytes = rmp_serde::to_vec(&self.build.at_cluster_version(cluster_version)).expect("serializing plain data cannot fail");
+        let payload = (self.formation.hello(self.boot), announced);
+        rmp_serde::encode::write(&mut bytes, &payload).expect("serializing plain data cannot fail");
+        rmp_serde::encode::write(&mut bytes, self.formation.generations()).expect("serializing plain data cannot fail");
+        if cluster_version >= ClusterVersion::ACCESS {
+            rmp_serde::encode::write(&mut bytes, usage).expect("serializing plain data cannot fail");
+        }
+        bytes.into()
+    }
+
+    /// Decodes a peer's hello. `cluster_version` is the cluster version, as in [`Handshake::encode_hello`].
+    ///
+    /// # Errors
+    /// Fails if the builds are incompatible, the bytes cannot be decoded, or the hello names a node other than `from`.
+    pub fn decode_hello(&self, from: NodeId, mut bytes: &[u8], cluster_version: ClusterVersion) -> Result<DecodedHello, String> {
+        let decode_error = |error: rmp_serde::decode::Error| format!("cannot decode the peer's hello: {error}");
+        let build: Build = rmp_serde::from_read(&mut bytes).map_err(decode_error)?;
+        self.build.at_cluster_version(cluster_version).check_compatible(from, &build).map_err(|why| why.to_string())?;
+        let (mut hello, announced): (Hello, Announcement) = rmp_serde::from_read(&mut bytes).map_err(decode_error)?;
+        if !bytes.is_empty() {
+            hello.ages = Some(rmp_serde::from_read(&mut bytes).map_err(decode_error)?);
+        }
+        let usage = if bytes.is_empty() { UsageReport::default() } else { rmp_serde::from_slice(bytes).map_err(decode_error)? };
+        if hello.node == from {
+            Ok(DecodedHello { hello, announced, build, usage })
+        } else {
+            Err(format!("the peer identifies itself as node {}", hello.node))
+        }
+    }
+
+    /// Checks whether this node may communicate with the peer.
+    pub fn validate(&self, hello: &Hello) -> Result<(), String> {
+        self.formation.validate(hello).map_err(|why| why.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use millpond::cluster::{SettingsFingerprint, NodeIdentity, FormationSettings, VersionRange};
+    use millpond::id::{ShardId, DataDirId};
+
+    use super::*;
+    use crate::state::TenantUsage;
+
+    fn handshake(node: u64, build: Build) -> Handshake {
+        let settings = FormationSettings {
+            node: NodeId(node),
+            initial: [NodeId(1), NodeId(2)].into(),
+            fingerprint: SettingsFingerprint::default(),
+        };
+        let identity = NodeIdentity { store: DataDirId(u128::from(node)), node: NodeId(node), belongs: None };
+        Handshake::new(Formation::new(settings, identity), BootId(1), Arc::new(build))
+    }
+
+    #[test]
+    fn a_compatible_build_decodes_a_hello_and_an_incompatible_one_reports_the_versions() {
+        let announced = Announcement::new(true, 5, [ShardId(0)]);
+        let next = Build { version: "7.0.0".to_owned(), ..Build::default() };
+        let usage = vec![TenantUsage { tenant: 7, node: NodeId(2), boot: BootId(1), bytes: 9 }];
+        let message = handshake(2, next.clone()).encode_hello(&announced, &usage, ClusterVersion::ACCESS);
+        let read = |hello: &[u8]| handshake(1, Build::default()).decode_hello(NodeId(2), hello, ClusterVersion::FIRST).unwrap();
+        assert_eq!(read(&message).usage, usage);
+        let hello = handshake(2, next.clone()).encode_hello(&announced, &usage, ClusterVersion::FIRST);
+        let received = read(&hello);
+        assert_eq!((received.hello.node, received.announced, received.build), (NodeId(2), announced.clone(), next.clone()));
+        assert!(received.hello.ages.is_some() && received.usage.is_empty());
+        // Older builds omit the generations.
+        let generations = rmp_serde::to_vec(&millpond::cluster::Generations::default()).unwrap();
+        let shorter = &hello[..hello.len() - generations.len()];
+        let received = read(shorter).hello;
+        assert_eq!((received.node, received.ages), (NodeId(2), None));
+        let later = VersionRange { oldest: 90, newest: 91 };
+        let mut hello = handshake(2, Build { protocol: later, ..next }).encode_hello(&announced, &usage, ClusterVersion::FIRST).to_vec();
+        // Simulate an unknown format after the build value.
+        hello.truncate(hello.len() - generations.len() - 7);
+        let refused = handshake(1, Build::default()).decode_hello(NodeId(2), &hello, ClusterVersion::FIRST).unwrap_err();
+        assert!(refused.contains("7.0.0 with protocol 90 to 91"), "{refused}");
+    }
+
+    #[test]
+    fn builds_that_do_not_support_the_cluster_version_are_rejected() {
+        let (old, now) = (Build { protocol: VersionRange { oldest: 1, newest: 1 }, ..Build::default() }, Build::default());
+        assert!(now.at_cluster_version(ClusterVersion::FIRST).check_compatible(NodeId(2), &old).is_ok());
+        let raised = now.at_cluster_version(ClusterVersion::PARTIAL_BATCHES);
+        assert!(raised.check_compatible(NodeId(2), &old).is_err() && old.check_compatible(NodeId(1), &raised).is_err());
+        assert!(raised.check_compatible(NodeId(2), &now).is_ok());
+    }
+}

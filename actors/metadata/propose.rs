@@ -1,0 +1,200 @@
+//! Proposes commands to the metadata group and returns their results.
+//!
+//! Every node runs a replica of the group and therefore knows its leader. If this node is the leader, it proposes to the local replica.
+//! Otherwise it forwards the command: the request body is the encoded command, and the response is an encoded `AppendOutcome`.
+//!
+//! A proposal is retried only if it is certain not to be in any Raft log. Commands are either idempotent or validated against the state, so
+//! a caller that gets an unknown outcome can inspect the state and retry. This module does not interpret commands.
+
+use bytes::Bytes;
+use millpond::class::ErrorClass;
+use millpond::cluster::ClusterCommand;
+use millpond::id::{NodeId, ShardId};
+use millpond::limits;
+use millpond::link::{Fault, FaultCode, Method};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::state::LEADER_POLL;
+use crate::links::{RpcResponder, CallError};
+use crate::messages::ReplicaMessage;
+use crate::messages::append::{AppendOutcome, AppendReply, MetadataOutcome};
+use crate::context::NodeContext;
+
+/// The error of a proposal that had no effect or whose outcome is unknown.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProposeError {
+    /// No leader is known. Nothing was proposed.
+    #[error("the metadata group has no known leader; nothing was changed, try again")]
+    NoLeader,
+    /// The leader is unreachable. Nothing was proposed.
+    #[error("cannot reach node {node}, the leader of the metadata group: {why}; nothing was changed, try again")]
+    LeaderUnreachable { node: NodeId, why: CallError },
+    /// The leader has too many pending entries or a full disk. Nothing was proposed.
+    #[error("the leader of the metadata group is overloaded or its disk is full; nothing was changed, try again")]
+    Busy,
+    /// The command may or may not have been applied.
+    #[error(
+        "lost contact with the leader of the metadata group, so the command may or may not be applied; check the cluster state \
+         before retrying"
+    )]
+    Unknown,
+    /// The leader does not support the command.
+    #[error("node {node}, the leader of the metadata group, rejected the command: {why}")]
+    Rejected { node: NodeId, why: String },
+}
+
+impl ProposeError {
+    pub fn class(&self) -> ErrorClass {
+        match self {
+            Self::NoLeader | Self::LeaderUnreachable { .. } | Self::Busy | Self::Unknown => ErrorClass::Retry,
+            Self::Rejected { .. } => ErrorClass::Refuse,
+        }
+    }
+}
+
+/// Proposes a command to the metadata group and returns its result. This node may apply the command slightly later.
+///
+/// # Errors
+/// After `Unknown`, the command may have been applied. Any other error means that it was not.
+pub async fn propose_command(context: &NodeContext, command: ClusterCommand) -> Result<MetadataOutcome, ProposeError> {
+    let payload: Bytes = command.encode().into();
+    let deadline = Instant::now() + limits::METADATA_COMMAND_DEADLINE;
+    loop {
+        let error = match attempt(context, &payload, deadline).await {
+            ProposeAttempt::Done(outcome) => return outcome,
+            ProposeAttempt::Retry(error) => error,
+        };
+        if Instant::now() + LEADER_POLL >= deadline {
+            return Err(error);
+        }
+        sleep(LEADER_POLL).await;
+    }
+}
+
+/// The result of one attempt to propose a command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum ProposeAttempt {
+    Done(Result<MetadataOutcome, ProposeError>),
+    /// The command is not in any Raft log, so a retry is safe.
+    Retry(ProposeError),
+}
+
+async fn attempt(context: &NodeContext, payload: &Bytes, deadline: Instant) -> ProposeAttempt {
+    let Some(leader) = context.state.shards().leader(ShardId::METADATA) else {
+        return ProposeAttempt::Retry(ProposeError::NoLeader);
+    };
+    if leader == context.env.node {
+        return classify_outcome(propose_locally(context, payload.clone(), deadline).await);
+    }
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    match context.links.call(leader, Method::Govern, payload.clone(), remaining).await {
+        Ok(answer) => classify_outcome(AppendOutcome::decode(&answer)),
+        Err(why) => classify_call_error(leader, why),
+    }
+}
+
+/// Proposes to the local replica.
+async fn propose_locally(context: &NodeContext, payload: Bytes, deadline: Instant) -> AppendOutcome {
+    let (reply, answer) = oneshot::channel();
+    let reply = AppendReply::caller(reply);
+    if let Some(replica) = context.state.shards().replica(ShardId::METADATA) {
+        // If the message is dropped, the reply's destructor sends the outcome.
+        let _ = replica.cast(ReplicaMessage::Append { payload, reply });
+    }
+    match timeout_at(deadline, answer).await {
+        Ok(Ok(outcome)) => outcome,
+        Ok(Err(_)) | Err(_) => AppendOutcome::Unknown,
+    }
+}
+
+fn classify_outcome(outcome: AppendOutcome) -> ProposeAttempt {
+    match outcome {
+        AppendOutcome::Governed(result) => ProposeAttempt::Done(Ok(result)),
+        AppendOutcome::NotLeader(_) => ProposeAttempt::Retry(ProposeError::NoLeader),
+        AppendOutcome::Busy => ProposeAttempt::Retry(ProposeError::Busy),
+        AppendOutcome::Unknown | AppendOutcome::Applied(_) => ProposeAttempt::Done(Err(ProposeError::Unknown)),
+    }
+}
+
+fn classify_call_error(node: NodeId, error: CallError) -> ProposeAttempt {
+    match error {
+        CallError::Fault { fault: Fault { code: FaultCode::Application, detail }, .. } => {
+            let why = String::from_utf8_lossy(&detail).into_owned();
+            ProposeAttempt::Done(Err(ProposeError::Rejected { node, why }))
+        }
+        CallError::Fault { fault: Fault { code: FaultCode::UnknownMethod, .. }, .. } => {
+            let why = "it runs an older build that does not accept forwarded commands; send the command to it directly"
+                .to_owned();
+            ProposeAttempt::Done(Err(ProposeError::Rejected { node, why }))
+        }
+        error if error.is_certainly_unsent() => ProposeAttempt::Retry(ProposeError::LeaderUnreachable { node, why: error }),
+        CallError::Unreachable(_)
+        | CallError::Overloaded(_)
+        | CallError::TooLarge(_)
+        | CallError::Timeout(_)
+        | CallError::Fault { .. } => ProposeAttempt::Done(Err(ProposeError::Unknown)),
+    }
+}
+
+/// Handles a command forwarded by another node.
+pub fn serve(context: &NodeContext, body: Bytes, answer: RpcResponder) {
+    // Reject it before proposing: a committed command that cannot be decoded would stop every node.
+    if let Err(error) = ClusterCommand::decode(&body) {
+        answer.send(Err(Fault::application(error.to_string().into())));
+        return;
+    }
+    // If no replica runs here, dropping the reply reports an unknown outcome.
+    let reply = AppendReply::peer(answer);
+    if let Some(replica) = context.state.shards().replica(ShardId::METADATA) {
+        let _ = replica.cast(ReplicaMessage::Append { payload: body, reply });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use millpond::cluster::{CommandOutcome, CommandError};
+
+    use super::*;
+
+    const NODE: NodeId = NodeId(2);
+
+    #[test]
+    fn a_command_result_round_trips() {
+        let why = CommandError::NotMember { node: NODE };
+        for applied in [CommandOutcome::Nothing, CommandOutcome::ReplicationSet { replication_factor: 3 }, CommandOutcome::Refused { why }] {
+            let outcome = AppendOutcome::Governed(applied.into());
+            assert_eq!(AppendOutcome::decode(&outcome.encode()), outcome);
+        }
+    }
+
+    #[test]
+    fn a_rejection_keeps_its_error_class_and_message() {
+        let result = |why| MetadataOutcome::from(CommandOutcome::Refused { why });
+        let never = MetadataOutcome::Refused { class: ErrorClass::Refuse, why: "node 2 is not a member of the cluster".to_owned() };
+        assert_eq!(result(CommandError::NotMember { node: NODE }), never);
+        assert!(matches!(result(CommandError::NotFormed), MetadataOutcome::Refused { class: ErrorClass::Retry, .. }));
+    }
+
+    #[test]
+    fn a_proposal_is_retried_only_if_it_is_in_no_raft_log() {
+        let fault = |code| CallError::Fault { node: NODE, fault: Fault::of(code) };
+        let again = |attempt: &ProposeAttempt| matches!(attempt, ProposeAttempt::Retry(_));
+        let unknown = ProposeAttempt::Done(Err(ProposeError::Unknown));
+        assert!(again(&classify_outcome(AppendOutcome::NotLeader(None))) && again(&classify_outcome(AppendOutcome::Busy)));
+        assert!(again(&classify_call_error(NODE, CallError::Unreachable(NODE))));
+        assert!(again(&classify_call_error(NODE, fault(FaultCode::Overloaded))));
+        assert_eq!(classify_outcome(AppendOutcome::Unknown), unknown);
+        assert_eq!(classify_call_error(NODE, CallError::Timeout(NODE)), unknown);
+        assert_eq!(classify_call_error(NODE, fault(FaultCode::Unanswered)), unknown);
+    }
+
+    #[test]
+    fn the_error_includes_the_leaders_rejection_message() {
+        let fault = Fault::application(Bytes::from_static(b"a command of version 3"));
+        let attempt = classify_call_error(NODE, CallError::Fault { node: NODE, fault });
+        let ProposeAttempt::Done(Err(error)) = attempt else { panic!("{attempt:?}") };
+        assert_eq!(error.class(), ErrorClass::Refuse);
+        assert!(error.to_string().ends_with("a command of version 3"), "{error}");
+    }
+}

@@ -1,0 +1,63 @@
+//! Reconciles a group's Raft membership with the cluster's desired state, one step at a time, on the leader.
+//!
+//! The `cluster` module derives the next step from the current membership. No other state is kept, so a new leader can continue where the
+//! old one stopped.
+
+use std::collections::BTreeSet;
+
+use millpond::cluster::{GroupView, MembershipStep};
+use millpond::consensus::{MembershipChange, Event, PeerState, PeerStatus, Role};
+use millpond::id::{Index, ReplicaId, ShardId};
+use millpond::limits;
+
+use super::ReplicaState;
+use crate::supervision::ActorError;
+
+impl ReplicaState {
+    /// Proposes the next membership change, if this replica is the leader and one is needed.
+    pub(super) fn reconcile_membership(&mut self) -> Result<(), ActorError> {
+        let Some(core) = self.core.as_ref().filter(|core| core.role() == Role::Leader) else { return Ok(()) };
+        let cluster = self.arguments.node_state.cluster().borrow().clone();
+        let (leader, caught_up) = (core.id(), self.caught_up());
+        let group = GroupView { shard: self.arguments.group.shard, leader, members: core.members(), caught_up: &caught_up };
+        let change = match cluster.next_step(group) {
+            MembershipStep::Idle => return Ok(()),
+            MembershipStep::TransferLeadership => return self.hand_over(&caught_up),
+            MembershipStep::AddLearner(id) => MembershipChange::AddLearner(id),
+            MembershipStep::RemoveLearner(id) => MembershipChange::RemoveLearner(id),
+            MembershipStep::Replace { add, remove } => MembershipChange::Replace { add, remove },
+        };
+        let ticket = self.next_ticket();
+        tracing::debug!(shard = %self.arguments.group.shard, ?change, "proposing a membership change");
+        self.advance(Event::MembershipChange { ticket, change })
+    }
+
+    /// Returns the followers that are caught up. A follower with all entries counts even in the probe state, because raft-rs leaves that
+    /// state only on the next entry, which a quiet group may never get.
+    pub(super) fn caught_up(&self) -> BTreeSet<ReplicaId> {
+        let Some(core) = &self.core else { return BTreeSet::new() };
+        let close = Index(core.committed().0.saturating_sub(limits::CAUGHT_UP_ENTRIES));
+        let follows = |peer: &PeerStatus| match peer.state {
+            PeerState::Replicating => peer.active && peer.matched >= close,
+            PeerState::Probing => peer.active && peer.matched >= core.committed(),
+            PeerState::NeedsSnapshot => false,
+        };
+        core.peers().iter().filter(|peer| follows(peer)).map(|peer| peer.id).collect()
+    }
+
+    /// Transfers leadership to the caught-up voter with the highest match index.
+    fn hand_over(&mut self, caught_up: &BTreeSet<ReplicaId>) -> Result<(), ActorError> {
+        let Some(core) = &self.core else { return Ok(()) };
+        let able = |peer: &&PeerStatus| {
+            // The metadata group must keep working on nodes with full disks.
+            let metadata = self.arguments.group.shard == ShardId::METADATA;
+            let fit = metadata || self.node_of(peer.id).is_some_and(|node| self.arguments.node_state.peers().may_lead(node));
+            caught_up.contains(&peer.id) && !peer.learner && fit
+        };
+        let peers = core.peers();
+        let Some(to) = peers.iter().filter(able).max_by_key(|peer| peer.matched).map(|peer| peer.id) else {
+            return Ok(());
+        };
+        self.advance(Event::Transfer { to })
+    }
+}

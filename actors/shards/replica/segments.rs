@@ -1,0 +1,283 @@
+//! Connects the replica actor to its [`Lifecycle`], which makes all seal, compaction and retention decisions. This module turns
+//! messages into events, carries out the effects, and holds the data of the pending seals.
+//!
+//! [`Lifecycle`]: millpond::shard::lifecycle::Lifecycle
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use millpond::consensus::{Event as RaftEvent, Replica as Core, Role};
+use millpond::id::{Index, ClusterVersion, NodeId, Offset, ReplicaId};
+use millpond::shard::lifecycle::{
+    CompactionOutcome, Effect, Event, LifecycleContext, ReplicaProgress, SealStage, SegmentStatus,
+};
+use millpond::shard::{Command, SealJob};
+use millpond::storage::segment::Segment;
+use millpond::transfer::wire::TransferRefusal;
+use tokio::time::Instant;
+
+use super::{ReplicaArguments, ReplicaState};
+use crate::state_machine::{StateMachine, StateMachineError, SealWork, WrittenSegments};
+use crate::messages::ReplicaMessage;
+use crate::messages::append::AppendReply;
+use crate::shards::sealer::{SealResultCache, SealerJob, SealerMessage};
+use crate::shards::snapshotter::SnapshotterMessage;
+use crate::supervision::ActorError;
+
+/// The input and output of a seal that is applied but not yet durable.
+pub(super) struct SealData {
+    work: Arc<SealWork>,
+    written: Option<WrittenSegments>,
+    compaction_inputs: Option<Vec<Arc<Segment>>>,
+    done: Arc<SealResultCache>,
+}
+
+impl SealData {
+    fn new(work: Arc<SealWork>) -> Self {
+        Self { work, written: None, compaction_inputs: None, done: Arc::default() }
+    }
+}
+
+/// The parts of the actor's state that the lifecycle reads.
+struct ReplicaContext<'a> {
+    arguments: &'a ReplicaArguments,
+    state_machine: Option<&'a StateMachine>,
+    core: Option<&'a Core>,
+    locations: &'a BTreeMap<ReplicaId, NodeId>,
+    started: Instant,
+    needs_transfer: bool,
+}
+
+impl LifecycleContext for ReplicaContext<'_> {
+    fn uptime(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    fn wall_clock(&self) -> i64 {
+        self.arguments.now()
+    }
+
+    fn progress(&self) -> Option<ReplicaProgress> {
+        let (state_machine, core) = (self.state_machine?, self.core?);
+        Some(state_machine.progress(core.role() == Role::Leader, core.term()))
+    }
+
+    fn slowest_follower(&self) -> Option<Index> {
+        self.core?.peers().iter().filter(|peer| peer.active).map(|peer| peer.matched).min()
+    }
+
+    fn segments(&self) -> Vec<SegmentStatus> {
+        self.state_machine.map_or_else(Vec::new, StateMachine::segment_statuses)
+    }
+
+    fn has_disk_space(&self) -> bool {
+        let node_state = &self.arguments.node_state;
+        node_state.disk().check_space().is_ok() && self.locations.values().all(|node| node_state.peers().may_lead(*node))
+    }
+
+    fn has_memory_pressure(&self) -> bool {
+        let ReplicaArguments { node_state, head_limits, .. } = self.arguments;
+        let (heads, peers) =
+            (node_state.shards().heads(head_limits), node_state.peers().max_pressure(self.locations.values().copied()));
+        head_limits.is_filling(heads) || head_limits.pressure(heads).excess.max(peers.excess) > 0
+    }
+
+    fn needs_snapshot_transfer(&self) -> bool {
+        self.needs_transfer
+    }
+
+    fn keys_to_keep(&self) -> Option<u64> {
+        let ReplicaArguments { node_state, head_limits, .. } = self.arguments;
+        let (keys, memory) = self.state_machine?.keys();
+        head_limits.keys_to_keep(node_state.shards().heads(head_limits).replicas, keys, memory)
+    }
+
+    fn supports_key_eviction(&self) -> bool {
+        self.arguments.node_state.cluster().version() >= ClusterVersion::PARTIAL_BATCHES
+    }
+}
+
+impl ReplicaState {
+    /// Steps the lifecycle and carries out its effects. An effect may step it again, directly or through Raft.
+    pub(super) fn step_lifecycle(&mut self, event: Event) -> Result<(), ActorError> {
+        let context = ReplicaContext {
+            arguments: &self.arguments,
+            state_machine: self.state_machine.as_deref(),
+            core: self.core.as_ref(),
+            locations: &self.locations,
+            started: self.started,
+            needs_transfer: self.snapshot_fetch.is_some(),
+        };
+        let effects = self.lifecycle.step(event, &context);
+        effects.into_iter().try_for_each(|effect| self.run_lifecycle_effect(effect))
+    }
+
+    fn run_lifecycle_effect(&mut self, effect: Effect) -> Result<(), ActorError> {
+        match effect {
+            Effect::AcquireCompactionSlot { range } => {
+                let slot = Arc::clone(&self.arguments.compaction_slots).try_acquire_owned().ok();
+                let acquired = slot.is_some();
+                self.compaction_slot = slot.or(self.compaction_slot.take());
+                self.step_lifecycle(Event::CompactionSlot { range, acquired })?;
+            }
+            Effect::ReleaseCompactionSlot => self.compaction_slot = None,
+            Effect::ProposeSeal { hold, compaction } => {
+                let ticket = self.next_ticket();
+                self.proposals.insert(ticket, (AppendReply::discard(), Instant::now()));
+                self.step_lifecycle(Event::SealProposed { ticket })?;
+                self.propose_command(ticket, Command::encode_compacting_seal(hold, compaction))?;
+            }
+            Effect::ProposeDrop { below } => {
+                let ticket = self.next_ticket();
+                self.propose_command(ticket, Command::encode_drop(below))?;
+            }
+            Effect::ProposeKeyEviction { keep } => {
+                let ticket = self.next_ticket();
+                self.propose_command(ticket, Command::encode_evict_keys(keep))?;
+            }
+            Effect::CaptureMetadata => {
+                let work =
+                    self.loaded_state_machine().capture_metadata().expect("only the metadata group captures its state");
+                self.seals.push_back(SealData::new(Arc::new(work)));
+            }
+            Effect::Dispatch(stage) => {
+                if !self.dispatch_seal(stage) {
+                    self.step_lifecycle(Event::DispatchFailed)?;
+                }
+            }
+            Effect::Resume => {
+                self.start_snapshot_fetch();
+                self.step_lifecycle(Event::Resumed)?;
+            }
+            Effect::MarkUnreadable(offset) => self.loaded_state_machine().mark_unreadable(offset),
+            Effect::Register { through } => {
+                let seal = self.seals.pop_front().expect("every pending seal has its data");
+                assert_eq!(seal.work.through(), through, "the durable snapshot belongs to a different seal");
+                let dropped = self.loaded_state_machine().register(&seal.work, seal.written);
+                self.arguments.metrics.dropped(dropped.segments, dropped.bytes);
+            }
+            Effect::ReportSnapshot { through } => self.advance(RaftEvent::SnapshotWritten { through })?,
+            Effect::Evict { through } => self.advance(RaftEvent::Evict { through })?,
+            Effect::Trim { through } => {
+                if self.core.as_ref().is_some_and(|core| through > core.trimmed().index) {
+                    self.advance(RaftEvent::Trim { through })?;
+                }
+            }
+            Effect::Publish => self.publish(),
+            Effect::RetryLater { through, delay, error } => {
+                tracing::warn!(shard = %self.arguments.group.shard, index = through.0, %error, "sealing failed; will retry");
+                drop(self.myself.cast_after(delay, ReplicaMessage::RetrySeal));
+            }
+            Effect::Stop { through, error } => return Err(format!("sealing through {through} failed: {error}").into()),
+        }
+        Ok(())
+    }
+
+    fn loaded_state_machine(&mut self) -> &mut StateMachine {
+        self.state_machine.as_mut().expect("the lifecycle acts only after the snapshot is loaded")
+    }
+
+    fn propose_command(&mut self, ticket: u64, command: Bytes) -> Result<(), ActorError> {
+        let now = self.arguments.now();
+        let payload = self.loaded_state_machine().stamp(command, now);
+        self.advance(RaftEvent::Propose { ticket, payload })
+    }
+
+    /// Sends the oldest seal to the worker for `stage`. Returns false if that worker is not running.
+    fn dispatch_seal(&mut self, stage: SealStage) -> bool {
+        let leader = self.leader().filter(|leader| *leader != self.arguments.env.node);
+        let (Some(seal), Some(state_machine), Some(core)) = (self.seals.front(), &mut self.state_machine, &self.core) else {
+            return false;
+        };
+        let (work, reply) = (Arc::clone(&seal.work), self.myself.clone());
+        let order = |work, reply| SealerJob { work, leader, done: Arc::clone(&seal.done), reply };
+        let to_sealer = |message| self.arguments.sealer.as_ref().is_some_and(|sealer| sealer.cast(message).is_ok());
+        match stage {
+            SealStage::Segment => to_sealer(SealerMessage::Seal(order(work, reply))),
+            SealStage::Compaction => {
+                let segments = seal.compaction_inputs.clone().expect("the compaction stage has inputs");
+                to_sealer(SealerMessage::Compact(order(work, reply), segments))
+            }
+            SealStage::Snapshot => {
+                seal.written.as_ref().unwrap_or(&WrittenSegments::default()).assert_covers(&work);
+                let (manifest, replaced) = state_machine.manifest(seal.written.as_ref());
+                let stale = millpond::mutant!(MembersOfAnotherIndex);
+                let as_of = if stale { state_machine.sealed() } else { work.through() };
+                let members = core.members_at(as_of).expect("the seal is not older than the newest snapshot").clone();
+                let write = SnapshotterMessage::Write { work, manifest, replaced, members, reply };
+                self.arguments.snapshotter.cast(write).is_ok()
+            }
+        }
+    }
+
+    pub(super) fn seal_applied(&mut self, job: Arc<SealJob>) -> Result<(), ActorError> {
+        let event =
+            Event::SealApplied { through: job.position().index, hold: job.hold(), compacts: job.compaction().is_some() };
+        self.seals.push_back(SealData::new(Arc::new(SealWork::Shard(job))));
+        self.step_lifecycle(event)
+    }
+
+    pub(super) fn segment_written(
+        &mut self,
+        through: Index,
+        outcome: Result<WrittenSegments, StateMachineError>,
+    ) -> Result<(), ActorError> {
+        let awaited = self.lifecycle.awaits(through, SealStage::Segment);
+        let Some(seal) = self.seals.front_mut().filter(|_| awaited) else { return Ok(()) };
+        match outcome {
+            Ok(written) => seal.written = Some(written),
+            Err(error) => return self.write_failed(through, SealStage::Segment, &error),
+        }
+        seal.compaction_inputs = self.state_machine.as_ref().and_then(|state_machine| state_machine.compaction_inputs(&seal.work));
+        let compact = seal.compaction_inputs.is_some();
+        self.step_lifecycle(Event::SegmentWritten { through, compact })
+    }
+
+    pub(super) fn compaction_ended(
+        &mut self,
+        through: Index,
+        result: Result<Arc<Segment>, Option<Offset>>,
+    ) -> Result<(), ActorError> {
+        let awaited = self.lifecycle.awaits(through, SealStage::Compaction);
+        let Some(seal) = self.seals.front_mut().filter(|_| awaited) else { return Ok(()) };
+        seal.compaction_inputs = None;
+        let outcome = match result {
+            Ok(segment) => {
+                seal.written.as_mut().expect("the segment stage precedes compaction").set_compacted(segment);
+                CompactionOutcome::Compacted
+            }
+            Err(Some(offset)) => CompactionOutcome::Damaged(offset),
+            Err(None) => CompactionOutcome::Failed,
+        };
+        self.step_lifecycle(Event::CompactionEnded { through, outcome })
+    }
+
+    pub(super) fn snapshot_written(
+        &mut self,
+        through: Index,
+        outcome: Result<(), StateMachineError>,
+    ) -> Result<(), ActorError> {
+        match outcome {
+            Ok(()) => self.step_lifecycle(Event::SnapshotWritten { through }),
+            Err(error) => self.write_failed(through, SealStage::Snapshot, &error),
+        }
+    }
+
+    fn write_failed(&mut self, through: Index, stage: SealStage, error: &StateMachineError) -> Result<(), ActorError> {
+        self.step_lifecycle(Event::WriteFailed { through, stage, class: error.class(), error: error.to_string() })
+    }
+
+    /// Returns a segment that a follower requests. Only a leader responds `Busy` for one that is still being written, so that two
+    /// replicas never wait for each other.
+    pub(super) fn segment(&self, offsets: (Offset, Offset)) -> Result<Arc<Segment>, TransferRefusal> {
+        let leads = self.core.as_ref().is_some_and(|core| core.role() == Role::Leader);
+        let of_seal = |seal: &SealData| {
+            let names = [seal.work.head(), seal.work.compaction()].contains(&Some(offsets));
+            names.then(|| seal.done.segment(offsets).ok_or(if leads { TransferRefusal::Busy } else { TransferRefusal::Gone }))
+        };
+        let registered = self.state_machine.as_ref().and_then(|state_machine| state_machine.segment(offsets));
+        registered.map(Ok).or_else(|| self.seals.iter().find_map(of_seal)).unwrap_or(Err(TransferRefusal::Gone))
+    }
+}

@@ -1,0 +1,58 @@
+//! The status that each node sends to its peers in every handshake.
+
+use millpond::id::ShardId;
+use serde::{Deserialize, Serialize};
+
+use super::heads::MemoryPressure;
+
+/// A node's periodic report to its peers: the shards it leads, its clock, its HTTP address and its memory pressure.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Announcement {
+    /// Whether the node accepts leadership: it has free disk space and is not shutting down.
+    pub may_lead: bool,
+    /// A bitmap of the shards that the node leads, lowest bit first. Nodes without a replica of a shard use it to find the leader.
+    #[serde(with = "serde_bytes")]
+    pub leads: Vec<u8>,
+    /// The node's clock, in nanoseconds since the Unix epoch.
+    pub clock: i64,
+    /// The `host:port` at which clients reach the node. A joining node is not in the configuration of its peers.
+    pub http: String,
+    /// The node's memory pressure. The leaders of the shards it follows use it to throttle writes and seal heads.
+    pub pressure: MemoryPressure,
+}
+
+impl Announcement {
+    /// Creates an announcement without an HTTP address or memory pressure.
+    pub fn new(may_lead: bool, clock: i64, shards: impl IntoIterator<Item = ShardId>) -> Self {
+        let mut leads = Vec::new();
+        for shard in shards {
+            let at = shard.0 as usize / 8;
+            leads.resize(leads.len().max(at + 1), 0);
+            leads[at] |= 1 << (shard.0 % 8);
+        }
+        Self { may_lead, leads, clock, http: String::new(), pressure: MemoryPressure::default() }
+    }
+
+    /// Returns whether the node leads `shard`.
+    pub fn leads_shard(&self, shard: ShardId) -> bool {
+        self.leads.get(shard.0 as usize / 8).is_some_and(|byte| byte >> (shard.0 % 8) & 1 == 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_announcement_survives_a_round_trip() {
+        let leads = Announcement::new(true, 5, [ShardId(0), ShardId(9)]);
+        let message = Announcement {
+            http: "10.0.0.4:3100".to_owned(),
+            pressure: MemoryPressure { excess: 1_000_000, asks: true },
+            ..leads
+        };
+        let read: Announcement = rmp_serde::from_slice(&rmp_serde::to_vec(&message).unwrap()).unwrap();
+        assert_eq!(read, message);
+        assert!(read.leads_shard(ShardId(9)) && !read.leads_shard(ShardId(8)) && !read.leads_shard(ShardId::METADATA));
+    }
+}

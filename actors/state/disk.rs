@@ -1,0 +1,46 @@
+//! Disk usage of this node, and whether it allows ingest.
+
+use millpond_api::status::{DiskUsage, Watermark};
+use tokio::sync::watch;
+
+/// Free disk space as last seen by the log writer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DiskSpace {
+    /// There is enough space for ingest.
+    #[default]
+    Ample,
+    /// Only the reserve is left. Ingest is refused, but consensus continues.
+    ReserveOnly,
+}
+
+/// The state of the disk that holds the data directory.
+#[derive(Debug, Default)]
+pub struct DiskState {
+    space: watch::Sender<DiskSpace>,
+    usage: watch::Sender<DiskUsage>,
+}
+
+impl DiskState {
+    pub fn set_space(&self, space: DiskSpace) {
+        self.space.send_replace(space);
+    }
+
+    pub fn usage(&self) -> DiskUsage {
+        *self.usage.borrow()
+    }
+
+    pub fn set_usage(&self, usage: DiskUsage) {
+        self.usage.send_replace(usage);
+    }
+
+    /// Checks that the disk has space for ingest. The error is a message for the client.
+    pub fn check_space(&self) -> Result<(), &'static str> {
+        if *self.space.borrow() == DiskSpace::ReserveOnly {
+            return Err("the disk of this node is full; free space, or send to another node");
+        }
+        if self.usage().mark == Watermark::Refusing {
+            return Err("the disk of this node is nearly full; free space, or send to another node");
+        }
+        Ok(())
+    }
+}

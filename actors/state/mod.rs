@@ -1,0 +1,294 @@
+//! State that the actors of one node share, split into parts by subject.
+//!
+//! | part | holds | written by |
+//! |---|---|---|
+//! | [`ClusterView`] | the replicated state of the metadata group | the metadata replica |
+//! | [`ShardTable`] | the status and leader of each shard | replicas; peers' announcements |
+//! | [`PeerTable`] | what each peer last announced | the peer handler |
+//! | [`DiskState`] | free disk space | the log writer; the disk watch |
+//! | [`ClusterTime`] | the clocks of the peers | the peer handler |
+//! | [`TenantRates`] | the ingest rate of each limited tenant | ingesters; the peer handler |
+//! | [`Freshness`] | when the cluster state was last confirmed | the metadata actor |
+//!
+//! Each part keeps only the latest values, and makes the decisions that follow from them: whether the disk accepts ingest, a tenant
+//! is over its rate, or a token can be checked. [`NodeState`] makes the decisions that need several parts, such as readiness. No part
+//! does I/O or sends messages, and a writer never waits for a reader to catch up.
+
+mod announcement;
+mod cluster;
+mod disk;
+mod freshness;
+pub mod heads;
+mod peers;
+mod shards;
+mod replica_report;
+mod tenants;
+mod time;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use millpond::id::NodeId;
+
+pub use self::announcement::Announcement;
+pub use self::cluster::ClusterView;
+pub use self::disk::{DiskState, DiskSpace};
+pub use self::freshness::{Confirmation, Freshness};
+pub use self::peers::PeerTable;
+pub use self::shards::{LEADER_POLL, ShardStatus, ShardTable};
+pub use self::replica_report::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
+pub use self::tenants::{TenantRates, UsageReport, TenantUsage};
+pub use self::time::{ClusterTime, TimeBounds};
+use crate::clock::Clock;
+use crate::metrics::Metrics;
+use crate::supervision::TreeHandle;
+
+/// The shared state of one node. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct NodeState {
+    pub node: NodeId,
+    parts: Arc<StateParts>,
+}
+
+#[derive(Debug)]
+struct StateParts {
+    cluster: ClusterView,
+    shards: ShardTable,
+    peers: PeerTable,
+    disk: DiskState,
+    time: ClusterTime,
+    tenants: TenantRates,
+    freshness: Freshness,
+    shutting_down: AtomicBool,
+}
+
+impl NodeState {
+    /// Creates the state of a node in a cluster with `shards` shards.
+    pub fn new(node: NodeId, shards: u32, tree: &TreeHandle) -> Self {
+        let cluster = ClusterView::default();
+        let parts = StateParts {
+            shards: ShardTable::new(node, shards, tree),
+            peers: PeerTable::default(),
+            disk: DiskState::default(),
+            time: ClusterTime::new(node, cluster.clone()),
+            tenants: TenantRates::new(node, cluster.clone()),
+            freshness: Freshness::new(cluster.clone()),
+            shutting_down: AtomicBool::new(false),
+            cluster,
+        };
+        Self { node, parts: Arc::new(parts) }
+    }
+
+    pub fn cluster(&self) -> &ClusterView {
+        &self.parts.cluster
+    }
+
+    pub fn shards(&self) -> &ShardTable {
+        &self.parts.shards
+    }
+
+    pub fn peers(&self) -> &PeerTable {
+        &self.parts.peers
+    }
+
+    pub fn disk(&self) -> &DiskState {
+        &self.parts.disk
+    }
+
+    pub fn time(&self) -> &ClusterTime {
+        &self.parts.time
+    }
+
+    pub fn tenants(&self) -> &TenantRates {
+        &self.parts.tenants
+    }
+
+    pub fn freshness(&self) -> &Freshness {
+        &self.parts.freshness
+    }
+
+    /// Returns whether this node may lead shards: it has free disk space and is not shutting down.
+    pub fn may_lead(&self) -> bool {
+        !self.parts.shutting_down.load(Ordering::Relaxed) && self.disk().check_space().is_ok()
+    }
+
+    /// Marks this node as shutting down, so that it accepts no more leadership.
+    pub fn begin_shutdown(&self) {
+        self.parts.shutting_down.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns this node's announcement, without its HTTP address and memory pressure. `now` is this node's clock.
+    pub fn announcement(&self, now: i64) -> Announcement {
+        Announcement::new(self.may_lead(), now, self.shards().led_here())
+    }
+
+    /// Records a peer's announcement in every part that it affects.
+    pub fn record_announcement(&self, peer: NodeId, announcement: &Announcement) {
+        self.peers().record(peer, announcement);
+        self.time().record(peer, announcement.clock);
+        self.shards().set_led_by(peer, |shard| announcement.leads_shard(shard));
+    }
+
+    /// Discards the announcement of a peer that has disconnected, except for its clock and HTTP address.
+    pub fn peer_disconnected(&self, peer: NodeId) {
+        self.peers().disconnect(peer);
+        self.time().disconnect(peer);
+        self.shards().set_led_by(peer, |_| false);
+    }
+
+    /// Checks that this node can store and query records: every shard has a known leader, the local replicas have recovered, tokens
+    /// can be checked, and the disk has free space. The error describes the first unmet condition.
+    pub fn ready(&self) -> Result<(), String> {
+        if self.cluster().borrow().id().is_none() {
+            return Err("the cluster has not formed yet".to_owned());
+        }
+        let leaderless: Vec<String> = self
+            .shards()
+            .statuses()
+            .into_iter()
+            .filter(|status| status.leader.is_none() || status.phase == LocalReplicaPhase::Recovering)
+            .map(|status| status.shard.to_string())
+            .collect();
+        if !leaderless.is_empty() {
+            return Err(format!("no leader is known yet for {}", leaderless.join(", ")));
+        }
+        if self.freshness().blocks_readiness() {
+            return Err("this node cannot check tokens because it is not up to date with the metadata group".to_owned());
+        }
+        Ok(self.disk().check_space()?)
+    }
+
+    /// Registers the gauges for readiness and clock offset.
+    pub fn register_metrics(&self, metrics: &Metrics, clock: Arc<dyn Clock>) {
+        let state = self.clone();
+        metrics.gauge("ready", "1 if the node is ready to store and query records", move || {
+            Some(state.ready().is_ok().into())
+        });
+        let state = self.clone();
+        metrics.gauge(
+            "clock_offset_seconds",
+            "Difference between this node's clock and the cluster's median",
+            move || {
+                let offset = state.time().clock_offsets(clock.now()).get(&state.node).copied().unwrap_or_default();
+                Some(offset.unsigned_abs() / 1_000_000_000)
+            },
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use millpond::consensus::Role;
+    use millpond::id::ShardId;
+
+    use super::*;
+    use crate::state::heads::MemoryPressure;
+    use crate::host::system::SystemClock;
+    use crate::links::tests::single_node_cluster;
+    use crate::metrics::tests::assert_scraped;
+    use crate::supervision::TreeIdentity;
+    use crate::supervision::tests::FixedClock;
+
+    pub(super) fn node_state() -> NodeState {
+        let identity = TreeIdentity { node: NodeId(1), name: "one".to_owned(), boot: millpond::id::BootId(1) };
+        let node_state = NodeState::new(NodeId(1), 4, &TreeHandle::new(identity, Arc::new(SystemClock), false));
+        node_state.cluster().publish(Arc::new(single_node_cluster(NodeId(1))));
+        node_state
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn readiness_and_clock_offset_are_exported() {
+        let (node_state, registry) = (node_state(), Metrics::default());
+        node_state.register_metrics(&registry, Arc::new(FixedClock));
+        assert_scraped(&registry, &["millpond_ready 0"]);
+        for peer in [2, 3] {
+            node_state.record_announcement(NodeId(peer), &Announcement::new(true, 8_000_000_000, (0..4).map(ShardId)));
+        }
+        assert_scraped(&registry, &["millpond_ready 1", "millpond_clock_offset_seconds 8"]);
+    }
+
+    #[test]
+    fn a_peers_memory_pressure_counts_only_while_it_is_connected() {
+        let node_state = node_state();
+        for (peer, excess, asks) in [(2, 7, true), (3, 9, false)] {
+            let pressure = MemoryPressure { excess, asks };
+            node_state.record_announcement(NodeId(peer), &Announcement { pressure, ..Announcement::new(true, 0, []) });
+        }
+        let of = |nodes: &[u64]| node_state.peers().max_pressure(nodes.iter().copied().map(NodeId));
+        assert_eq!(of(&[1, 2, 3]), MemoryPressure { excess: 9, asks: true });
+        assert!(node_state.peers().any_requests_seal());
+        assert_eq!((of(&[1, 2]).excess, of(&[1, 3]).asks, of(&[1])), (7, false, MemoryPressure::default()));
+        node_state.peer_disconnected(NodeId(2));
+        assert_eq!(of(&[1, 2, 3]), MemoryPressure { excess: 9, asks: false });
+        assert!(!node_state.peers().any_requests_seal());
+    }
+
+    #[test]
+    fn an_announced_leader_is_used_until_it_disconnects() {
+        let node_state = node_state();
+        node_state.record_announcement(NodeId(2), &Announcement::new(true, 0, [ShardId(3)]));
+        assert_eq!((node_state.shards().leader(ShardId(3)), node_state.shards().leader(ShardId(2))), (Some(NodeId(2)), None));
+        node_state.record_announcement(NodeId(3), &Announcement::new(false, 0, [ShardId(3)]));
+        assert_eq!(node_state.shards().leader(ShardId(3)), Some(NodeId(3)));
+        assert!(!node_state.peers().may_lead(NodeId(3)) && node_state.peers().may_lead(NodeId(2)));
+        node_state.peer_disconnected(NodeId(3));
+        assert_eq!(node_state.shards().leader(ShardId(3)), None);
+    }
+
+    #[test]
+    fn announcements_are_used_if_the_local_replica_knows_no_leader() {
+        let node_state = node_state();
+        let shard = ShardId(3);
+        let set_status =
+            |phase, leader| node_state.shards().set_status(ReplicaReport { phase, leader, ..ReplicaReport::unknown(shard) });
+        set_status(LocalReplicaPhase::Serving, Some(NodeId(1)));
+        node_state.record_announcement(NodeId(2), &Announcement::new(true, 0, [shard]));
+        assert_eq!(node_state.shards().leader(shard), Some(NodeId(1)), "the local replica takes precedence");
+        for phase in [LocalReplicaPhase::Down, LocalReplicaPhase::Absent, LocalReplicaPhase::Recovering, LocalReplicaPhase::Serving] {
+            set_status(phase, None);
+            assert_eq!(node_state.shards().leader(shard), Some(NodeId(2)), "{phase:?}");
+        }
+        node_state.peer_disconnected(NodeId(2));
+        assert_eq!(node_state.shards().leader(shard), None);
+        set_status(LocalReplicaPhase::Absent, None);
+        assert_eq!(node_state.shards().leader(shard), None);
+    }
+
+    #[test]
+    fn a_redirect_sets_the_leader_unless_an_announcement_or_the_local_replica_disagrees() {
+        let node_state = node_state();
+        let (shard, deposed) = (ShardId(3), NodeId(2));
+        node_state.record_announcement(deposed, &Announcement::new(true, 0, [shard]));
+        node_state.shards().set_leader_hint(shard, deposed, NodeId(1));
+        assert_eq!(node_state.shards().leader(shard), Some(deposed), "this node holds no replica");
+        node_state.shards().set_leader_hint(shard, deposed, NodeId(3));
+        assert_eq!(node_state.shards().leader(shard), Some(NodeId(3)));
+        node_state.shards().set_leader_hint(shard, deposed, NodeId(4));
+        assert_eq!(node_state.shards().leader(shard), Some(NodeId(3)), "the redirect is outdated");
+        node_state.record_announcement(NodeId(4), &Announcement::new(true, 0, [shard]));
+        node_state.record_announcement(NodeId(3), &Announcement::new(true, 0, []));
+        assert_eq!(node_state.shards().leader(shard), Some(NodeId(4)));
+        node_state.shards().set_status(ReplicaReport {
+            phase: LocalReplicaPhase::Serving,
+            leader: Some(deposed),
+            ..ReplicaReport::unknown(shard)
+        });
+        node_state.shards().set_leader_hint(shard, deposed, NodeId(3));
+        assert_eq!(node_state.shards().leader(shard), Some(deposed), "the local replica takes precedence");
+    }
+
+    #[test]
+    fn only_gaining_or_losing_leadership_notifies_subscribers() {
+        let node_state = node_state();
+        let set_status = |role| node_state.shards().set_status(ReplicaReport { role, ..ReplicaReport::unknown(ShardId(2)) });
+        let changes = || *node_state.shards().leadership_changes().borrow();
+        set_status(Role::Follower);
+        set_status(Role::Candidate);
+        assert_eq!(changes(), 0);
+        set_status(Role::Leader);
+        set_status(Role::Leader);
+        assert_eq!((changes(), node_state.announcement(0).leads_shard(ShardId(2))), (1, true));
+        set_status(Role::Follower);
+        assert_eq!((changes(), node_state.announcement(0).leads_shard(ShardId(2))), (2, false));
+    }
+}

@@ -1,0 +1,103 @@
+//! The latest information that each peer has sent about itself in its handshakes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use millpond::id::{ClusterVersion, NodeId, DataDirId};
+use millpond::limits;
+
+use super::announcement::Announcement;
+use super::heads::MemoryPressure;
+
+/// The last known state of the other nodes.
+#[derive(Debug, Default)]
+pub struct PeerTable(RwLock<PeerEntries>);
+
+#[derive(Debug, Default)]
+struct PeerEntries {
+    /// The connected peers that must not be given leadership.
+    cannot_lead: BTreeSet<NodeId>,
+    /// The memory pressure of each connected peer.
+    pressure: BTreeMap<NodeId, MemoryPressure>,
+    versions: BTreeMap<NodeId, ClusterVersion>,
+    /// HTTP addresses. They are kept after a peer disconnects.
+    addresses: BTreeMap<NodeId, String>,
+    empty_data_dirs: BTreeMap<NodeId, DataDirId>,
+}
+
+impl PeerTable {
+    fn read(&self) -> RwLockReadGuard<'_, PeerEntries> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, PeerEntries> {
+        self.0.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn record(&self, peer: NodeId, announcement: &Announcement) {
+        let mut entries = self.write();
+        if announcement.may_lead {
+            entries.cannot_lead.remove(&peer);
+        } else {
+            entries.cannot_lead.insert(peer);
+        }
+        entries.pressure.insert(peer, announcement.pressure);
+        if (1..=limits::ADDRESS_BYTES_MAX).contains(&announcement.http.len()) {
+            entries.addresses.insert(peer, announcement.http.clone());
+        }
+    }
+
+    pub(super) fn disconnect(&self, peer: NodeId) {
+        let mut entries = self.write();
+        entries.cannot_lead.remove(&peer);
+        entries.pressure.remove(&peer);
+        entries.versions.remove(&peer);
+    }
+
+    /// Returns `false` if the peer is connected and has announced that it must not lead.
+    pub fn may_lead(&self, peer: NodeId) -> bool {
+        !self.read().cannot_lead.contains(&peer)
+    }
+
+    /// Returns whether any connected peer has requested that heads be sealed.
+    pub fn any_requests_seal(&self) -> bool {
+        self.read().pressure.values().any(|pressure| pressure.asks)
+    }
+
+    /// Returns the highest memory pressure that any of `nodes` has announced.
+    pub fn max_pressure(&self, nodes: impl Iterator<Item = NodeId>) -> MemoryPressure {
+        let entries = self.read();
+        nodes.filter_map(|node| entries.pressure.get(&node)).fold(MemoryPressure::default(), |max, pressure| MemoryPressure {
+            excess: max.excess.max(pressure.excess),
+            asks: max.asks || pressure.asks,
+        })
+    }
+
+    /// Records the newest cluster version that a node's build supports.
+    pub fn set_supported_version(&self, node: NodeId, version: ClusterVersion) {
+        self.write().versions.insert(node, version);
+    }
+
+    /// Returns the newest cluster version supported by this node and by each connected peer.
+    pub fn supported_versions(&self) -> BTreeMap<NodeId, ClusterVersion> {
+        self.read().versions.clone()
+    }
+
+    /// Returns the `host:port` at which clients reach a peer, if the peer has announced it since this node started.
+    pub fn http_address(&self, peer: NodeId) -> Option<String> {
+        self.read().addresses.get(&peer).cloned()
+    }
+
+    /// Records the id of a peer's uninitialised data directory, or `None` if its directory belongs to a cluster.
+    pub fn set_empty_data_dir(&self, peer: NodeId, data_dir: Option<DataDirId>) {
+        match data_dir {
+            Some(data_dir) => self.write().empty_data_dirs.insert(peer, data_dir),
+            None => self.write().empty_data_dirs.remove(&peer),
+        };
+    }
+
+    /// Returns the id of the peer's data directory if it was uninitialised at the last handshake.
+    pub fn empty_data_dir(&self, peer: NodeId) -> Option<DataDirId> {
+        self.read().empty_data_dirs.get(&peer).copied()
+    }
+}

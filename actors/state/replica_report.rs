@@ -1,0 +1,130 @@
+//! The status that a local replica publishes about itself.
+
+use millpond::consensus::Role;
+use millpond::entry::Members;
+use millpond::id::{Index, NodeId, Offset, ReplicaId, ShardId, Term};
+use millpond::shard::HeadSize;
+use serde::{Deserialize, Serialize};
+
+/// The lifecycle phase of a replica's actor.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LocalReplicaPhase {
+    /// No replica of this shard runs on this node.
+    #[default]
+    Absent,
+    /// The replica is loading its snapshot and Raft log.
+    Recovering,
+    /// The replica takes part in its Raft group.
+    Serving,
+    /// The actor has stopped and will be restarted, possibly after a delay. The supervision tree shows the reason.
+    Down,
+}
+
+/// The leader's view of one follower.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FollowerProgress {
+    pub replica: ReplicaId,
+    /// Whether the replica is a non-voting learner.
+    pub learner: bool,
+    /// Whether the follower has all entries except those in flight.
+    pub caught_up: bool,
+    pub node: NodeId,
+    /// The highest index that the follower is known to have persisted.
+    pub matched: Index,
+    /// Whether the follower has responded recently.
+    pub active: bool,
+    /// Whether the follower needs entries that were trimmed from the leader's Raft log.
+    pub needs_snapshot: bool,
+}
+
+/// The last published status of one local replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaReport {
+    pub shard: ShardId,
+    /// The id of the local replica, if the shard has one on this node.
+    pub replica: Option<ReplicaId>,
+    pub phase: LocalReplicaPhase,
+    pub role: Role,
+    pub term: Term,
+    /// The leader's node, if known.
+    pub leader: Option<NodeId>,
+    /// The last index that was removed from the Raft log.
+    pub trimmed: Index,
+    /// The last index whose records are in registered segments.
+    pub sealed: Index,
+    pub applied: Index,
+    pub committed: Index,
+    /// The last index that is durable on this node's disk.
+    pub persisted: Index,
+    /// The index of the last entry in the Raft log.
+    pub appended: Index,
+    /// The lowest offset that retention has not deleted.
+    pub first_offset: Offset,
+    /// The offset of the next record to be appended.
+    pub next_offset: Offset,
+    /// Raw bytes of applied records that are not yet in a registered segment.
+    pub head_bytes: u64,
+    /// The part of `head_bytes` that is not being sealed yet.
+    pub unsealed_bytes: u64,
+    /// The memory used by the records in `head_bytes`.
+    #[serde(default)]
+    pub head_memory: u64,
+    /// The memory used by the records in `unsealed_bytes`.
+    #[serde(default)]
+    pub unsealed_memory: u64,
+    /// The number of registered segments.
+    pub segments: usize,
+    /// The total size of the segment files.
+    pub segment_bytes: u64,
+    /// The members of the Raft group, as of the last applied entry.
+    pub members: Members,
+    /// The number of segments that retention has deleted since the replica started.
+    pub dropped_segments: u64,
+    /// The total size of the deleted segment files.
+    pub dropped_bytes: u64,
+    /// The other replicas, if this one is the leader.
+    pub followers: Vec<FollowerProgress>,
+}
+
+impl ReplicaReport {
+    /// Returns the size of the whole head.
+    pub fn head(&self) -> HeadSize {
+        HeadSize { raw: self.head_bytes, memory: self.head_memory }
+    }
+
+    /// Returns the size of the part of the head that is not being sealed yet.
+    pub fn unsealed(&self) -> HeadSize {
+        HeadSize { raw: self.unsealed_bytes, memory: self.unsealed_memory }
+    }
+
+    /// Returns the status of a shard that has no local replica and no known leader.
+    pub fn unknown(shard: ShardId) -> Self {
+        Self {
+            shard,
+            replica: None,
+            phase: LocalReplicaPhase::Absent,
+            role: Role::Follower,
+            term: Term(0),
+            leader: None,
+            trimmed: Index(0),
+            sealed: Index(0),
+            applied: Index(0),
+            committed: Index(0),
+            persisted: Index(0),
+            appended: Index(0),
+            first_offset: Offset(0),
+            next_offset: Offset(0),
+            head_bytes: 0,
+            unsealed_bytes: 0,
+            head_memory: 0,
+            unsealed_memory: 0,
+            segments: 0,
+            segment_bytes: 0,
+            members: Members::default(),
+            dropped_segments: 0,
+            dropped_bytes: 0,
+            followers: Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! The status of each shard on this node: the address and state of the local replica, and the current leader.
+
+use std::time::Duration;
+
+use millpond::consensus::Role;
+use millpond::id::{NodeId, ShardId};
+use tokio::sync::watch;
+
+use super::heads::{HeadLimits, HeadTotals};
+use super::replica_report::ReplicaReport;
+use crate::messages::ReplicaMessage;
+use crate::supervision::{Address, TreeHandle};
+
+/// How often a caller polls a shard whose leader is unknown.
+pub const LEADER_POLL: Duration = Duration::from_millis(25);
+
+/// The status of one shard on this node.
+#[derive(Clone, Debug)]
+pub struct ShardStatus {
+    /// The address of the local replica. It stays valid when the replica restarts.
+    pub replica: Address<ReplicaMessage>,
+    pub report: ReplicaReport,
+    /// The leader according to the local replica.
+    raft_leader: Option<NodeId>,
+    /// The peer that announced itself as leader, or that a redirect named.
+    leader_hint: Option<NodeId>,
+}
+
+impl ShardStatus {
+    /// Uses the hint only if the local replica knows no leader.
+    fn resolve_leader(&mut self) {
+        self.report.leader = self.raft_leader.or(self.leader_hint);
+    }
+}
+
+/// The status of all shards and of the metadata group. Lookups return `None` if the cluster has no such shard.
+#[derive(Debug)]
+pub struct ShardTable {
+    node: NodeId,
+    shards: Box<[watch::Sender<ShardStatus>]>,
+    metadata: watch::Sender<ShardStatus>,
+    leadership_changes: watch::Sender<u64>,
+}
+
+impl ShardTable {
+    pub(super) fn new(node: NodeId, count: u32, tree: &TreeHandle) -> Self {
+        let cell = |shard: ShardId| {
+            let replica = tree.register(&format!("{shard}/replica"), Some(&shard.to_string()));
+            let status = ReplicaReport::unknown(shard);
+            watch::Sender::new(ShardStatus { replica, report: status, raft_leader: None, leader_hint: None })
+        };
+        Self {
+            node,
+            shards: (0..count).map(|shard| cell(ShardId(shard))).collect(),
+            metadata: cell(ShardId::METADATA),
+            leadership_changes: watch::Sender::default(),
+        }
+    }
+
+    /// Returns the number of shards, not counting the metadata group.
+    pub fn count(&self) -> u32 {
+        u32::try_from(self.shards.len()).expect("the table was created from a u32 count")
+    }
+
+    /// Returns the ids of all Raft groups: the shards, then the metadata group.
+    pub fn groups(&self) -> impl Iterator<Item = ShardId> + use<> {
+        (0..self.count()).map(ShardId).chain([ShardId::METADATA])
+    }
+
+    /// Returns the channel that holds a shard's status, for callers that wait for changes.
+    pub fn watch(&self, shard: ShardId) -> Option<&watch::Sender<ShardStatus>> {
+        if shard == ShardId::METADATA { Some(&self.metadata) } else { self.shards.get(shard.0 as usize) }
+    }
+
+    /// Returns the address of the shard's local replica, which may not be running.
+    pub fn replica(&self, shard: ShardId) -> Option<Address<ReplicaMessage>> {
+        Some(self.watch(shard)?.borrow().replica.clone())
+    }
+
+    pub fn status(&self, shard: ShardId) -> Option<ReplicaReport> {
+        Some(self.watch(shard)?.borrow().report.clone())
+    }
+
+    /// Returns the status of every shard in id order, without the metadata group.
+    pub fn statuses(&self) -> Vec<ReplicaReport> {
+        self.shards.iter().map(|cell| cell.borrow().report.clone()).collect()
+    }
+
+    /// Returns the shard's leader, if this node knows it.
+    pub fn leader(&self, shard: ShardId) -> Option<NodeId> {
+        self.watch(shard)?.borrow().report.leader
+    }
+
+    /// Publishes the status of a local replica, or that there is none.
+    pub fn set_status(&self, status: ReplicaReport) {
+        let Some(cell) = self.watch(status.shard) else { return };
+        let (led, leads) = (cell.borrow().report.role == Role::Leader, status.role == Role::Leader);
+        cell.send_modify(|shard| {
+            shard.raft_leader = status.leader;
+            shard.report = status;
+            shard.resolve_leader();
+        });
+        if led != leads {
+            self.leadership_changes.send_modify(|changes| *changes += 1);
+        }
+    }
+
+    /// Updates a replica's status in place after it has applied an entry.
+    pub fn update_status(&self, shard: ShardId, update: impl FnOnce(&mut ReplicaReport)) {
+        if let Some(cell) = self.watch(shard) {
+            cell.send_modify(|shard| update(&mut shard.report));
+        }
+    }
+
+    /// Subscribes to a counter that increases when a local replica gains or loses leadership. These changes must be announced at
+    /// once, because peers without a replica of the shard have no other way to learn of them.
+    pub fn leadership_changes(&self) -> watch::Receiver<u64> {
+        self.leadership_changes.subscribe()
+    }
+
+    /// Records that `redirected_by`, which was addressed as the leader, named `leader` instead. The local replica and a leader's own
+    /// announcement both take precedence over this hint.
+    pub fn set_leader_hint(&self, shard: ShardId, redirected_by: NodeId, leader: NodeId) {
+        let Some(cell) = self.watch(shard).filter(|_| leader != redirected_by && leader != self.node) else { return };
+        cell.send_if_modified(|shard| {
+            let outdated = shard.leader_hint.is_some_and(|hint| hint != redirected_by);
+            if !outdated {
+                shard.leader_hint = Some(leader);
+                shard.resolve_leader();
+            }
+            !outdated
+        });
+    }
+
+    /// Returns the total size of the heads of all local replicas, weighted by [`HeadLimits::weighted_size`].
+    pub fn heads(&self, limits: &HeadLimits) -> HeadTotals {
+        self.shards.iter().fold(HeadTotals::default(), |heads, cell| {
+            let status = &cell.borrow().report;
+            let replicas = heads.replicas + u64::from(status.replica.is_some());
+            let (all, unsealed) = (limits.weighted_size(status.head()), limits.weighted_size(status.unsealed()));
+            HeadTotals { replicas, bytes: heads.bytes + all, unsealed: heads.unsealed + unsealed, ..heads }
+        })
+    }
+
+    /// Returns the shards that this node leads.
+    pub(super) fn led_here(&self) -> impl Iterator<Item = ShardId> {
+        self.shards.iter().filter_map(|cell| {
+            let status = &cell.borrow().report;
+            (status.role == Role::Leader).then_some(status.shard)
+        })
+    }
+
+    /// Records which shards a peer claims to lead.
+    pub(super) fn set_led_by(&self, peer: NodeId, leads: impl Fn(ShardId) -> bool) {
+        for cell in &self.shards {
+            cell.send_if_modified(|shard| {
+                let leads = leads(shard.report.shard);
+                let changed = leads != (shard.leader_hint == Some(peer));
+                if changed {
+                    shard.leader_hint = leads.then_some(peer);
+                    shard.resolve_leader();
+                }
+                changed
+            });
+        }
+    }
+}

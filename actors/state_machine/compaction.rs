@@ -1,0 +1,52 @@
+//! Looks up the input segments of a compaction and writes its output.
+
+use std::sync::Arc;
+
+use millpond::entry::segments_within;
+use millpond::id::{Offset, ShardId};
+use millpond::shard::{self, SealedBlock};
+use millpond::storage::disk::Disk;
+use millpond::storage::segment::{self, Segment, SegmentWriter};
+
+use super::seal::SealWork;
+use super::{StateMachine, StateMachineError};
+
+impl StateMachine {
+    /// Excludes the segment that contains `offset` from compaction until it is repaired.
+    pub fn mark_unreadable(&mut self, offset: Offset) {
+        let Self::Shard(state_machine) = self else { return };
+        let holds = |segment: &&Arc<Segment>| segment.meta().from <= offset && offset <= segment.meta().to;
+        state_machine.unreadable.extend(state_machine.segments.iter().find(holds).map(|segment| segment.meta().from));
+    }
+
+    /// Returns the segments that a seal compacts. Returns `None` if it requests no compaction, if its range does not match two or more
+    /// whole segments, or if one of them is unreadable.
+    pub fn compaction_inputs(&self, work: &SealWork) -> Option<Vec<Arc<Segment>>> {
+        let (Self::Shard(state_machine), SealWork::Shard(job)) = (self, work) else { return None };
+        let within = segments_within(&state_machine.segments, job.compaction()?, |segment| segment.meta())?;
+        let segments = &state_machine.segments[within];
+        (segments.len() > 1 && segments.iter().all(|segment| !segment.is_lost())).then(|| segments.to_vec())
+    }
+}
+
+/// Writes the records of several segments to a new one and verifies it. The inputs are not changed. Blocking.
+///
+/// # Errors
+/// Fails on a disk or verification error, and removes the unfinished file.
+pub fn compact(disk: &Arc<dyn Disk>, shard: ShardId, segments: &[Arc<Segment>]) -> Result<Arc<Segment>, StateMachineError> {
+    let of: Vec<_> = segments.iter().map(|segment| (*segment.meta(), segment.blocks().len())).collect();
+    let from = of.first().map_or(Offset(0), |(first, _)| first.from);
+    let mut writer = SegmentWriter::create(&**disk, shard, from)?;
+    let read = |segment: usize, block: usize| segments[segment].read(block).map_err(StateMachineError::from);
+    let merged = shard::compact(shard, &of, read, |SealedBlock { bytes, summary, streams }| {
+        writer.push(&bytes, summary, &streams).map_err(StateMachineError::from)
+    });
+    let merged = merged.and_then(|proof| {
+        let meta = writer.finish(proof.digest)?;
+        Ok(Arc::new(Segment::open(&**disk, shard, &meta)?))
+    });
+    if merged.is_err() {
+        segment::remove_unfinished(&**disk, shard, from)?;
+    }
+    merged
+}

@@ -1,0 +1,37 @@
+//! Builds a segment from blocks that the leader encoded. All blocks are verified before any is written.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use millpond::id::{Offset, ShardId};
+use millpond::shard::{SealedBlock, verify_fetched};
+use millpond::storage::disk::Disk;
+use millpond::storage::segment::{Segment, SegmentWriter};
+
+use super::{StateMachine, StateMachineError};
+
+impl StateMachine {
+    /// Returns the registered segment with this first and last offset.
+    pub fn segment(&self, (from, to): (Offset, Offset)) -> Option<Arc<Segment>> {
+        let Self::Shard(state_machine) = self else { return None };
+        let at = state_machine.segments.binary_search_by_key(&(from, to), |segment| (segment.meta().from, segment.meta().to));
+        at.ok().map(|at| Arc::clone(&state_machine.segments[at]))
+    }
+}
+
+/// Verifies the blocks against `offsets` and `digest`, then writes them as a segment. Blocking.
+pub fn write_leader_segment(
+    disk: &dyn Disk,
+    shard: ShardId,
+    offsets: (Offset, Offset),
+    digest: u128,
+    blocks: Vec<Bytes>,
+) -> Result<Arc<Segment>, StateMachineError> {
+    let blocks = verify_fetched(shard, offsets, digest, blocks)?;
+    let mut writer = SegmentWriter::create(disk, shard, offsets.0)?;
+    for SealedBlock { bytes, summary, streams } in blocks {
+        writer.push(&bytes, summary, &streams)?;
+    }
+    let meta = writer.finish(digest)?;
+    Ok(Arc::new(Segment::open(disk, shard, &meta)?))
+}

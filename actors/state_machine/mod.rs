@@ -1,0 +1,296 @@
+//! The replicated state machine of a replica: a shard's records, or the state of the metadata group.
+//!
+//! It is restored from its snapshot and segments, then applies committed entries one at a time. It has no knowledge of Raft.
+
+mod leader_segment;
+mod compaction;
+mod metadata;
+mod replace;
+mod restore;
+mod retention;
+mod seal;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use millpond::class::ErrorClass;
+use millpond::cluster::{self, ClusterState};
+use millpond::entry::{MembersError, Position};
+use millpond::id::{Index, Offset, ShardId, Term};
+use millpond::query::ShardView;
+use millpond::shard::lifecycle::{ReplicaProgress, SegmentStatus};
+use millpond::shard::{self, Command, SealJob, Shard, ShardError, HeadSize, SubBatchResult};
+use millpond::storage::disk::Disk;
+use millpond::storage::segment::{Segment, SegmentError};
+use millpond::storage::snapshot::SnapshotError;
+
+pub use self::leader_segment::write_leader_segment;
+pub use self::compaction::compact;
+pub use self::metadata::MetadataStateMachine;
+pub use self::restore::RestoredSnapshot;
+pub use self::retention::DroppedSegments;
+pub use self::seal::{SealWork, WrittenSegments};
+
+/// An error while restoring, applying or persisting the state machine.
+#[derive(Debug, thiserror::Error)]
+pub enum StateMachineError {
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotError),
+    #[error(transparent)]
+    Segment(#[from] SegmentError),
+    #[error(transparent)]
+    Shard(#[from] ShardError),
+    #[error(transparent)]
+    Cluster(#[from] cluster::ClusterError),
+    /// A snapshot's group membership cannot be decoded.
+    #[error(transparent)]
+    Members(#[from] MembersError),
+}
+
+impl StateMachineError {
+    pub fn class(&self) -> ErrorClass {
+        match self {
+            Self::Snapshot(error) => error.class(),
+            Self::Segment(error) => error.class(),
+            Self::Shard(error) => error.class(),
+            Self::Cluster(error) => error.class(),
+            Self::Members(error) => error.class(),
+        }
+    }
+
+    /// If the error is a damaged segment, returns the offset of one of its records.
+    pub fn damaged_offset(&self) -> Option<Offset> {
+        match self {
+            Self::Segment(SegmentError::DamagedBlock { range, .. } | SegmentError::Lost { range, .. }) => {
+                Some(range.first)
+            }
+            Self::Snapshot(_) | Self::Segment(_) | Self::Shard(_) | Self::Cluster(_) | Self::Members(_) => None,
+        }
+    }
+}
+
+/// The result of applying one entry.
+#[derive(Debug)]
+pub enum ApplyResult {
+    /// A batch was applied. Has one result per sub-batch.
+    Batch(Vec<SubBatchResult>),
+    /// The head was cut, and must be written as a segment and a snapshot.
+    Seal(Arc<SealJob>),
+    /// An entry of the metadata group was applied.
+    Cluster {
+        /// The state after the entry.
+        cluster: Arc<ClusterState>,
+        outcome: cluster::CommandOutcome,
+    },
+    /// The entry needs no response and no further work.
+    Nothing,
+}
+
+/// The state machine that a replica's Raft log is applied to.
+#[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "there is one per replica, and it is boxed")]
+pub enum StateMachine {
+    Shard(ShardStateMachine),
+    Metadata(MetadataStateMachine),
+}
+
+/// A shard's head and its segments.
+#[derive(Debug)]
+pub struct ShardStateMachine {
+    shard: Shard,
+    /// In offset order. Includes dropped segments that the newest snapshot still lists.
+    segments: Vec<Arc<Segment>>,
+    sealed: Index,
+    dropped: DroppedSegments,
+    /// Offset ranges of segments that a repair replaced. Their files are deleted once a snapshot lists the replacement.
+    replaced: BTreeSet<(Offset, Offset)>,
+    /// First offsets of segments that a compaction could not read. Compaction skips them until they are repaired.
+    unreadable: BTreeSet<Offset>,
+    /// True if a snapshot newer than the restored one is corrupt.
+    newer_snapshot_corrupt: bool,
+}
+
+impl StateMachine {
+    /// Reads the newest snapshot and opens its segments, or starts empty if there is no snapshot. Blocking.
+    ///
+    /// # Errors
+    /// Fails if required data is corrupt or missing. The replica serves nothing until a retry succeeds.
+    pub fn restore(disk: &Arc<dyn Disk>, shard: ShardId) -> Result<(Self, Option<RestoredSnapshot>), StateMachineError> {
+        if shard == ShardId::METADATA {
+            let (state_machine, origin) = MetadataStateMachine::restore(disk)?;
+            return Ok((Self::Metadata(state_machine), origin));
+        }
+        let (state_machine, origin) = ShardStateMachine::restore(disk, shard)?;
+        Ok((Self::Shard(state_machine), origin))
+    }
+
+    /// Returns the index of the last applied entry.
+    pub fn applied(&self) -> Index {
+        match self {
+            Self::Shard(state_machine) => state_machine.shard.applied(),
+            Self::Metadata(state_machine) => state_machine.applied.index,
+        }
+    }
+
+    /// Returns the state that the lifecycle bases its decisions on. `term` is the replica's current Raft term.
+    pub fn progress(&self, is_leader: bool, term: Term) -> ReplicaProgress {
+        let common =
+            ReplicaProgress { is_leader, applied: self.applied(), sealed: self.sealed(), ..Default::default() };
+        let Self::Shard(ShardStateMachine { shard, .. }) = self else { return common };
+        ReplicaProgress {
+            applied_current_term: shard.applied_term() == term,
+            first_offset: shard.first_offset(),
+            next_offset: shard.next_offset(),
+            shard_time: shard.shard_time(),
+            unsealed_bytes: shard.unsealed().raw,
+            unsealed_since: shard.unsealed_since(),
+            ..common
+        }
+    }
+
+    /// Returns the registered segments in offset order.
+    pub fn segment_statuses(&self) -> Vec<SegmentStatus> {
+        let Self::Shard(state_machine) = self else { return Vec::new() };
+        let status = |segment: &Arc<Segment>| {
+            let meta = *segment.meta();
+            SegmentStatus { meta, readable: !segment.is_lost() && !state_machine.unreadable.contains(&meta.from) }
+        };
+        state_machine.segments.iter().map(status).collect()
+    }
+
+    /// Returns the index of the last entry covered by a durable snapshot and its segments.
+    pub fn sealed(&self) -> Index {
+        match self {
+            Self::Shard(state_machine) => state_machine.sealed,
+            Self::Metadata(state_machine) => state_machine.sealed,
+        }
+    }
+
+    /// Returns true if a snapshot newer than the restored one is corrupt. The Raft log may then start after the restored snapshot.
+    pub fn has_corrupt_newer_snapshot(&self) -> bool {
+        match self {
+            Self::Shard(state_machine) => state_machine.newer_snapshot_corrupt,
+            Self::Metadata(state_machine) => state_machine.newer_snapshot_corrupt,
+        }
+    }
+
+    /// Returns the offset of the next record to be stored.
+    pub fn next_offset(&self) -> Offset {
+        match self {
+            Self::Shard(state_machine) => state_machine.shard.next_offset(),
+            Self::Metadata(_) => Offset(0),
+        }
+    }
+
+    /// Returns the size of the applied records that are not yet in a registered segment.
+    pub fn head(&self) -> HeadSize {
+        match self {
+            Self::Shard(state_machine) => state_machine.shard.head(),
+            Self::Metadata(_) => HeadSize::default(),
+        }
+    }
+
+    /// Returns the size of the records that no seal has cut yet.
+    pub fn unsealed(&self) -> HeadSize {
+        match self {
+            Self::Shard(state_machine) => state_machine.shard.unsealed(),
+            Self::Metadata(_) => HeadSize::default(),
+        }
+    }
+
+    /// Returns the number of idempotency keys and their memory use in bytes.
+    pub fn keys(&self) -> (u64, u64) {
+        match self {
+            Self::Shard(state_machine) => (state_machine.shard.keys() as u64, state_machine.shard.keys_memory()),
+            Self::Metadata(_) => (0, 0),
+        }
+    }
+
+    /// Returns the last entry whose payload the head no longer references.
+    pub fn evictable_through(&self) -> Index {
+        match self {
+            Self::Shard(state_machine) => state_machine.shard.evictable_through(),
+            Self::Metadata(_) => Index(0),
+        }
+    }
+
+    /// Returns the number of registered segments.
+    pub fn segment_count(&self) -> usize {
+        match self {
+            Self::Shard(state_machine) => state_machine.segments.len(),
+            Self::Metadata(_) => 0,
+        }
+    }
+
+    /// Returns the total file size of the registered segments.
+    pub fn segment_bytes(&self) -> u64 {
+        match self {
+            Self::Shard(state_machine) => state_machine.segments.iter().map(|segment| segment.meta().bytes).sum(),
+            Self::Metadata(_) => 0,
+        }
+    }
+
+    /// Returns a read view of the shard, or `None` for the metadata group, which has no records.
+    pub fn view(&self) -> Option<ShardView> {
+        let Self::Shard(state_machine) = self else { return None };
+        let first = state_machine.shard.first_offset();
+        Some(ShardView {
+            shard: state_machine.shard.id(),
+            first,
+            end: state_machine.shard.next_offset(),
+            head: state_machine.shard.view(),
+            segments: state_machine.live_segments().cloned().collect(),
+        })
+    }
+
+    /// Fails if applying the payload would stop a shard's replicas. Metadata commands are checked when they arrive from a peer.
+    pub fn check_proposal(&self, payload: &[u8]) -> Result<(), ShardError> {
+        match self {
+            Self::Shard(_) => Command::check_tag(payload),
+            Self::Metadata(_) => Ok(()),
+        }
+    }
+
+    /// Writes shard time into a command before it is proposed. `now` is the leader's clock in nanoseconds. Shard time never decreases.
+    pub fn stamp(&self, payload: Bytes, now: i64) -> Bytes {
+        match self {
+            Self::Shard(state_machine) if payload.len() >= Command::BATCH_OVERHEAD => {
+                let wall = u64::try_from(now / 1_000_000).unwrap_or(0);
+                Command::stamp(payload, wall.max(state_machine.shard.shard_time()))
+            }
+            Self::Shard(_) | Self::Metadata(_) => payload,
+        }
+    }
+
+    /// Applies a committed entry.
+    ///
+    /// # Errors
+    /// Fails if the entry is out of order or this build cannot read it. The replica must then stop.
+    pub fn apply(&mut self, index: Index, term: Term, payload: &Bytes) -> Result<ApplyResult, StateMachineError> {
+        match self {
+            Self::Shard(state_machine) => Ok(match state_machine.shard.apply(index, term, payload)? {
+                shard::ShardApplyResult::Batch(verdicts) => ApplyResult::Batch(verdicts),
+                shard::ShardApplyResult::Seal(job) => ApplyResult::Seal(job),
+                shard::ShardApplyResult::Dropped | shard::ShardApplyResult::Nothing => ApplyResult::Nothing,
+                shard::ShardApplyResult::Malformed => ApplyResult::Batch(Vec::new()),
+            }),
+            Self::Metadata(state_machine) => state_machine.apply(Position { index, term }, payload),
+        }
+    }
+}
+
+impl ShardStateMachine {
+    /// Returns the segment with its label sets shared with the shard. This saves memory, as thousands of segments have the same streams.
+    fn share_labels(&self, segment: &Segment) -> Arc<Segment> {
+        Arc::new(segment.share_streams(self.shard.share_labels(segment.streams())))
+    }
+
+    /// Returns the segments that retention has not dropped.
+    fn live_segments(&self) -> impl Iterator<Item = &Arc<Segment>> + Clone {
+        let first = self.shard.first_offset();
+        self.segments[self.segments.partition_point(|segment| segment.meta().to < first)..].iter()
+    }
+}

@@ -1,0 +1,41 @@
+//! Unregisters the segments that retention dropped, and counts them.
+
+use millpond::id::Offset;
+
+use super::{StateMachine, ShardStateMachine};
+
+/// Totals of the segments that retention removed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DroppedSegments {
+    pub segments: u64,
+    /// Total file size.
+    pub bytes: u64,
+}
+
+impl StateMachine {
+    /// Returns the lowest offset that retention has not dropped.
+    pub fn first_offset(&self) -> Offset {
+        match self {
+            Self::Shard(state_machine) => state_machine.shard.first_offset(),
+            Self::Metadata(_) => Offset(0),
+        }
+    }
+
+    /// Returns the totals since the state machine was restored.
+    pub fn dropped(&self) -> DroppedSegments {
+        match self {
+            Self::Shard(state_machine) => state_machine.dropped,
+            Self::Metadata(_) => DroppedSegments::default(),
+        }
+    }
+}
+
+impl ShardStateMachine {
+    pub(super) fn unregister_below(&mut self, first: Offset) -> DroppedSegments {
+        let gone = self.segments.partition_point(|segment| segment.meta().to < first);
+        let bytes = self.segments.drain(..gone).map(|segment| segment.meta().bytes).sum();
+        self.dropped.segments += gone as u64;
+        self.dropped.bytes += bytes;
+        DroppedSegments { segments: gone as u64, bytes }
+    }
+}

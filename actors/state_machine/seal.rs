@@ -1,0 +1,197 @@
+//! Writes the segment and the snapshot of a seal, and registers them once they are durable.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use millpond::cluster::ClusterState;
+use millpond::entry::{Members, Position, SegmentMeta};
+use millpond::id::{Index, Offset, ShardId};
+use millpond::shard::{SealJob, SealedBlock};
+use millpond::storage::disk::Disk;
+use millpond::storage::segment::{Segment, SegmentWriter};
+use millpond::storage::snapshot::{self, StoredMetadata};
+
+use super::replace::splice_segments;
+use super::{DroppedSegments, StateMachine, StateMachineError};
+
+/// The immutable input of the sealer and the snapshotter.
+#[derive(Debug)]
+pub enum SealWork {
+    /// A shard's head and state at the seal entry.
+    Shard(Arc<SealJob>),
+    /// The metadata group's state, which needs only a snapshot.
+    Metadata {
+        /// The last entry applied to `cluster`.
+        position: Position,
+        cluster: Arc<ClusterState>,
+    },
+}
+
+impl SealWork {
+    /// Returns the last entry that the seal covers.
+    pub fn through(&self) -> Index {
+        match self {
+            Self::Shard(job) => job.position().index,
+            Self::Metadata { position, .. } => position.index,
+        }
+    }
+
+    pub fn shard(&self) -> ShardId {
+        match self {
+            Self::Shard(job) => job.shard(),
+            Self::Metadata { .. } => ShardId::METADATA,
+        }
+    }
+
+    /// Returns the first and last offset of the records that the seal cut.
+    pub fn head(&self) -> Option<(Offset, Offset)> {
+        if let Self::Shard(job) = self { job.offsets() } else { None }
+    }
+
+    /// Returns the first and last offset of the older segments to compact.
+    pub fn compaction(&self) -> Option<(Offset, Offset)> {
+        if let Self::Shard(job) = self { job.compaction() } else { None }
+    }
+
+    /// Returns the lowest offset that retention had not dropped at the seal.
+    pub fn first_offset(&self) -> Offset {
+        match self {
+            Self::Shard(job) => job.first_offset(),
+            Self::Metadata { .. } => Offset(0),
+        }
+    }
+
+    /// Encodes, verifies and writes the segment. Blocking.
+    pub fn write_segment(&self, disk: &Arc<dyn Disk>) -> Result<WrittenSegments, StateMachineError> {
+        let Self::Shard(job) = self else { return Ok(WrittenSegments::default()) };
+        let Some((from, _)) = job.offsets() else { return Ok(WrittenSegments::default()) };
+        let mut writer = SegmentWriter::create(&**disk, job.shard(), from)?;
+        let proof = job.encode(|SealedBlock { bytes, summary, streams }| {
+            writer.push(&bytes, summary, &streams).map_err(StateMachineError::from)
+        })?;
+        let Some(proof) = proof else { return Ok(WrittenSegments::default()) };
+        let meta = writer.finish(proof.digest)?;
+        let segment = Segment::open(&**disk, job.shard(), &meta)?;
+        Ok(WrittenSegments { segment: Some(Arc::new(segment)), compacted: None })
+    }
+
+    /// Writes the snapshot durably and deletes older ones. `members` is the membership at the seal. Blocking.
+    pub fn write_snapshot(
+        &self,
+        disk: &Arc<dyn Disk>,
+        manifest: Vec<SegmentMeta>,
+        members: &Members,
+    ) -> Result<(), StateMachineError> {
+        let conf = members.encode();
+        let shard = match self {
+            Self::Shard(job) => {
+                snapshot::write(&**disk, &job.snapshot(manifest), &conf)?;
+                job.shard()
+            }
+            Self::Metadata { position, cluster } => {
+                let (position, state) = (*position, cluster.encode().into());
+                snapshot::write_metadata(&**disk, &StoredMetadata { position, conf, state })?;
+                ShardId::METADATA
+            }
+        };
+        Ok(snapshot::remove_older(&**disk, shard, self.through())?)
+    }
+}
+
+/// The segments that the sealer wrote for one seal.
+#[derive(Clone, Debug, Default)]
+pub struct WrittenSegments {
+    /// The sealed head, or `None` if no record arrived since the previous seal.
+    segment: Option<Arc<Segment>>,
+    /// The compaction output, if the seal requested a compaction and it succeeded.
+    compacted: Option<Arc<Segment>>,
+}
+
+impl WrittenSegments {
+    pub fn from_head(segment: Arc<Segment>) -> Self {
+        Self { segment: Some(segment), compacted: None }
+    }
+
+    /// Returns the segment that the head was written to.
+    pub fn head(&self) -> Option<&Arc<Segment>> {
+        self.segment.as_ref()
+    }
+
+    /// Returns the uncompressed size of the sealed records.
+    pub fn raw_bytes(&self) -> u64 {
+        self.segment.as_ref().map_or(0, |segment| segment.meta().raw_bytes)
+    }
+
+    /// Returns the file size of the head's segment.
+    pub fn bytes(&self) -> u64 {
+        self.segment.as_ref().map_or(0, |segment| segment.meta().bytes)
+    }
+
+    /// Checks that these durable segments hold exactly the records that `work` cut and compacted. A snapshot that lists them
+    /// replaces those records in the Raft log.
+    pub fn assert_covers(&self, work: &SealWork) {
+        let (shard, through) = (work.shard(), work.through());
+        let [head, merged] = [&self.segment, &self.compacted].map(|segment| Some(segment.as_ref()?.meta().offsets()));
+        if !millpond::mutant!(RefusedNotSealed) {
+            assert_eq!(head, work.head(), "{shard}: the segment of the seal at entry {through} has the wrong offsets");
+        }
+        assert!(
+            merged.is_none() || merged == work.compaction(),
+            "{shard}: the compaction at entry {through} wrote offsets {merged:?} instead of {:?}",
+            work.compaction()
+        );
+    }
+
+    pub fn set_compacted(&mut self, merged: Arc<Segment>) {
+        self.compacted = Some(merged);
+    }
+}
+
+impl StateMachine {
+    /// Returns the metadata group's current state as a snapshot job, or `None` for a shard.
+    pub fn capture_metadata(&self) -> Option<SealWork> {
+        let Self::Metadata(state_machine) = self else { return None };
+        Some(SealWork::Metadata { position: state_machine.applied, cluster: Arc::clone(state_machine.cluster()) })
+    }
+
+    /// Returns the segment list for the next snapshot, including the newly written segments. Also returns the ranges of replaced segments,
+    /// whose files may be deleted once that snapshot is durable.
+    pub fn manifest(&mut self, written: Option<&WrittenSegments>) -> (Vec<SegmentMeta>, BTreeSet<(Offset, Offset)>) {
+        let Self::Shard(state_machine) = self else { return (Vec::new(), BTreeSet::new()) };
+        let (mut segments, mut replaced) = (state_machine.segments.clone(), std::mem::take(&mut state_machine.replaced));
+        if let Some(WrittenSegments { segment, compacted }) = written {
+            replaced.extend(splice_segments(&mut segments, compacted.as_slice()));
+            segments.extend(segment.clone());
+        }
+        (segments.iter().map(|segment| *segment.meta()).collect(), replaced)
+    }
+
+    /// Completes a seal whose snapshot is durable: serves its segments and removes its records from the head. Also unregisters the segments
+    /// that had expired at the seal, and returns their totals.
+    pub fn register(&mut self, work: &SealWork, written: Option<WrittenSegments>) -> DroppedSegments {
+        let (shard, through) = (work.shard(), work.through());
+        assert!(self.sealed() < through, "{shard}: the seal at entry {through} is not newer than the last snapshot");
+        assert!(through <= self.applied(), "{shard}: the snapshot at entry {through} is ahead of the applied state");
+        assert!(
+            work.first_offset() <= self.first_offset(),
+            "{shard}: a seal would delete records that have not expired"
+        );
+        match self {
+            Self::Shard(state_machine) => {
+                let written = written.unwrap_or_default();
+                written.assert_covers(work);
+                state_machine.shard.release_sealed(work.through());
+                let WrittenSegments { segment, compacted } = written;
+                let [merged, segment] = [compacted, segment].map(|written| written.map(|written| state_machine.share_labels(&written)));
+                splice_segments(&mut state_machine.segments, merged.as_slice());
+                state_machine.segments.extend(segment);
+                state_machine.sealed = work.through();
+                state_machine.unregister_below(work.first_offset())
+            }
+            Self::Metadata(state_machine) => {
+                state_machine.sealed = work.through();
+                DroppedSegments::default()
+            }
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! Actor addresses. A slot routes messages to the actor's current incarnation.
+//!
+//! The slot's lock is held for reading during one send to an unbounded mailbox, and for writing only when an incarnation starts or ends. It
+//! is runtime bookkeeping: actors do not share state through it.
+
+use std::any::Any;
+use std::fmt;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+
+use millpond::id::Incarnation;
+use ractor::{ActorCell, ActorRef};
+use tokio::task::JoinHandle;
+
+use super::children::StartResult;
+use super::history::EventKind;
+use super::record::{ActorRecord, MailboxCounters};
+
+/// A mailbox item: a message for the actor or for its wrapper.
+pub(super) enum Envelope<M> {
+    Message(M),
+    /// The result of starting one of the actor's children.
+    Child(StartResult),
+    /// Makes the actor panic, for fault injection.
+    Crash,
+}
+
+impl<M: Send + 'static> ractor::Message for Envelope<M> {}
+
+/// The error for a message sent to an actor that is not running. It returns the message to the sender.
+pub struct Undelivered<M> {
+    pub actor: Arc<str>,
+    pub message: M,
+}
+
+impl<M> fmt::Debug for Undelivered<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Undelivered").field("actor", &self.actor).finish_non_exhaustive()
+    }
+}
+
+impl<M> fmt::Display for Undelivered<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} is not running", self.actor)
+    }
+}
+
+impl<M> std::error::Error for Undelivered<M> {}
+
+/// The mailbox of one incarnation.
+pub(super) struct Mailbox<M> {
+    actor: ActorRef<Envelope<M>>,
+    counters: Arc<MailboxCounters>,
+    incarnation: Incarnation,
+}
+
+impl<M> Clone for Mailbox<M> {
+    fn clone(&self) -> Self {
+        Self { actor: self.actor.clone(), counters: Arc::clone(&self.counters), incarnation: self.incarnation }
+    }
+}
+
+impl<M: Send + 'static> Mailbox<M> {
+    fn send(&self, envelope: Envelope<M>) -> Result<(), Option<Envelope<M>>> {
+        self.counters.sent.fetch_add(1, Ordering::Relaxed);
+        self.actor.send_message(envelope).map_err(|error| {
+            self.counters.sent.fetch_sub(1, Ordering::Relaxed);
+            match error {
+                ractor::MessagingErr::SendErr(envelope) => Some(envelope),
+                ractor::MessagingErr::ChannelClosed | ractor::MessagingErr::InvalidActorType => None,
+            }
+        })
+    }
+
+    fn cast(&self, actor: &Arc<str>, message: M) -> Result<(), Undelivered<M>> {
+        match self.send(Envelope::Message(message)) {
+            Ok(()) => Ok(()),
+            Err(Some(Envelope::Message(message))) => Err(Undelivered { actor: Arc::clone(actor), message }),
+            Err(Some(Envelope::Child(_) | Envelope::Crash) | None) => {
+                unreachable!("a local mailbox of the same message type returns a rejected message")
+            }
+        }
+    }
+}
+
+/// Holds the mailbox of the current incarnation. Shared by the actor and all its addresses.
+pub(crate) struct ActorSlot<M> {
+    record: Arc<ActorRecord>,
+    current: RwLock<Option<Mailbox<M>>>,
+}
+
+impl<M: Send + 'static> ActorSlot<M> {
+    pub(crate) fn new(record: Arc<ActorRecord>) -> Self {
+        Self { record, current: RwLock::new(None) }
+    }
+
+    pub(super) fn record(&self) -> &Arc<ActorRecord> {
+        &self.record
+    }
+
+    fn mailbox(&self) -> Option<Mailbox<M>> {
+        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Tells the actor to panic. Returns whether it was running.
+    fn crash(&self) -> bool {
+        self.mailbox().is_some_and(|mailbox| mailbox.send(Envelope::Crash).is_ok())
+    }
+
+    pub(super) fn occupy(self: &Arc<Self>, actor: ActorRef<Envelope<M>>) -> SelfRef<M> {
+        let (incarnation, counters) = self.record.begin_incarnation();
+        let mailbox = Mailbox { actor, counters, incarnation };
+        *self.current.write().unwrap_or_else(PoisonError::into_inner) = Some(mailbox.clone());
+        SelfRef { slot: Arc::clone(self), mailbox }
+    }
+
+    pub(super) fn vacate(&self, incarnation: Incarnation) {
+        let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
+        if current.as_ref().is_some_and(|mailbox| mailbox.incarnation == incarnation) {
+            *current = None;
+        }
+        drop(current);
+        self.record.mark_stopped(incarnation);
+    }
+}
+
+/// An actor's stable address. [`super::TreeHandle::slot`] creates it before the actor starts, and it stays valid across restarts.
+pub struct Address<M> {
+    slot: Arc<ActorSlot<M>>,
+}
+
+impl<M> Clone for Address<M> {
+    fn clone(&self) -> Self {
+        Self { slot: Arc::clone(&self.slot) }
+    }
+}
+
+impl<M: Send + 'static> fmt::Debug for Address<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Address({})", self.name())
+    }
+}
+
+impl<M: Send + 'static> Address<M> {
+    pub(crate) fn new(slot: Arc<ActorSlot<M>>) -> Self {
+        Self { slot }
+    }
+
+    /// Returns the type-erased slot and a function that makes the actor panic.
+    pub(crate) fn erased(&self) -> (Arc<dyn Any + Send + Sync>, impl Fn() -> bool + Send + Sync + 'static) {
+        let slot = Arc::clone(&self.slot);
+        (Arc::clone(&self.slot) as Arc<dyn Any + Send + Sync>, move || slot.crash())
+    }
+
+    pub(super) fn slot(&self) -> &Arc<ActorSlot<M>> {
+        &self.slot
+    }
+
+    pub fn name(&self) -> &Arc<str> {
+        self.slot.record.name()
+    }
+
+    pub fn record(&self) -> &Arc<ActorRecord> {
+        &self.slot.record
+    }
+
+    /// Puts a message into the actor's mailbox. An accepted message is still lost if the incarnation ends before handling it.
+    ///
+    /// # Errors
+    /// Returns the message if the actor is not running.
+    pub fn cast(&self, message: M) -> Result<(), Undelivered<M>> {
+        let current = self.slot.current.read().unwrap_or_else(PoisonError::into_inner);
+        match &*current {
+            Some(mailbox) => mailbox.cast(self.name(), message),
+            None => Err(Undelivered { actor: Arc::clone(self.name()), message }),
+        }
+    }
+
+    /// Returns the number of messages in the mailbox.
+    pub fn depth(&self) -> u64 {
+        self.slot.record.depth()
+    }
+}
+
+/// An actor's reference to its own incarnation. Messages sent through it never reach a later incarnation.
+pub struct SelfRef<M> {
+    slot: Arc<ActorSlot<M>>,
+    mailbox: Mailbox<M>,
+}
+
+impl<M> Clone for SelfRef<M> {
+    fn clone(&self) -> Self {
+        Self { slot: Arc::clone(&self.slot), mailbox: self.mailbox.clone() }
+    }
+}
+
+impl<M: Send + 'static> fmt::Debug for SelfRef<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Own({}, incarnation {})", self.name(), self.incarnation())
+    }
+}
+
+impl<M: Send + 'static> SelfRef<M> {
+    pub fn name(&self) -> &Arc<str> {
+        self.slot.record.name()
+    }
+
+    /// Returns the incarnation number, starting at 1.
+    pub fn incarnation(&self) -> Incarnation {
+        self.mailbox.incarnation
+    }
+
+    /// Returns the actor's stable address.
+    pub fn address(&self) -> Address<M> {
+        Address::new(Arc::clone(&self.slot))
+    }
+
+    /// Returns whether this is still the current incarnation. Work of an ended incarnation must have no effects.
+    pub fn is_current(&self) -> bool {
+        self.slot.mailbox().is_some_and(|mailbox| mailbox.incarnation == self.mailbox.incarnation)
+    }
+
+    /// Returns the ractor cell, for linking actors that have no [`super::ChildSpec`].
+    pub fn cell(&self) -> ActorCell {
+        self.mailbox.actor.get_cell()
+    }
+
+    /// Sends a message to this incarnation.
+    ///
+    /// # Errors
+    /// Returns the message if this incarnation has ended.
+    pub fn cast(&self, message: M) -> Result<(), Undelivered<M>> {
+        self.mailbox.cast(self.name(), message)
+    }
+
+    /// Sends a message to this incarnation after a delay. Aborting the handle cancels the timer; dropping it does not.
+    pub fn cast_after(&self, wait: Duration, message: M) -> JoinHandle<()> {
+        let own = self.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(wait).await;
+            // The send fails only if this incarnation has ended.
+            let _ = own.cast(message);
+        })
+    }
+
+    /// Sends a message every `period`, starting after the first period, until this incarnation ends. Missed ticks are skipped.
+    pub fn cast_every(&self, period: Duration, message: impl Fn() -> M + Send + 'static) -> JoinHandle<()> {
+        let own = self.clone();
+        tokio::spawn(async move {
+            let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + period, period);
+            ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+            loop {
+                ticks.tick().await;
+                if own.cast(message()).is_err() {
+                    return;
+                }
+            }
+        })
+    }
+
+    /// Stops gracefully after the current message. The supervisor counts this as an exit unless it requested the stop.
+    pub fn stop(&self, reason: &str) {
+        self.mailbox.actor.stop(Some(reason.to_owned()));
+    }
+
+    /// Stops after the current message and restarts immediately. This is not a failure and does not count against the restart budget.
+    pub fn renew(&self, reason: &str) {
+        self.slot.record.renew(self.incarnation());
+        self.stop(reason);
+    }
+
+    /// Sets a detail that the tree shows for this actor, such as its role, term or applied index.
+    pub fn detail(&self, name: &'static str, value: impl fmt::Display) {
+        self.slot.record.detail(name, value);
+    }
+
+    /// Adds an event to the node's history.
+    pub fn record_event(&self, kind: EventKind, text: &str) {
+        self.slot.record.record_event(kind, text);
+    }
+
+    pub(super) fn notifier(&self) -> impl Fn(StartResult) + Send + Sync + 'static {
+        let own = self.clone();
+        // The send fails only if the supervisor has stopped, which also stops its children.
+        move |notice| drop(own.mailbox.send(Envelope::Child(notice)))
+    }
+
+    pub(super) fn count_handled(&self) {
+        self.mailbox.counters.handled.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn slot(&self) -> &Arc<ActorSlot<M>> {
+        &self.slot
+    }
+}

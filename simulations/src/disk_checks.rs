@@ -1,0 +1,49 @@
+//! Disk inspection: verifies the files of a transferred snapshot, and detects when a copy of a data directory has become stale.
+//!
+//! It works on clones of the disks, so inspection does not affect the run.
+
+use std::sync::Arc;
+
+use millpond::cluster::Generations;
+use millpond::id::ShardId;
+use millpond::storage::lossy::LossyDisk;
+use millpond::storage::registry::Registry;
+use millpond::storage::repair::{self, SegmentHealth};
+use millpond::storage::segment;
+use millpond_actors::metadata::StoredGenerations;
+
+use crate::membership;
+use crate::node::Node;
+
+/// Verifies the files listed in a group's newest snapshot, and returns the first problem.
+pub fn verify_snapshot_files(disk: &LossyDisk, shard: &str) -> Option<String> {
+    let shard = shard.strip_prefix("shard-").and_then(|number| number.parse().ok()).map_or(ShardId::METADATA, ShardId);
+    let disk = disk.copy_dir(&segment::shard_dir(shard));
+    let files = match repair::scrub_targets(&disk, shard) {
+        Ok(files) => files,
+        Err(error) => return Some(format!("cannot read snapshots: {error}")),
+    };
+    files.segments.iter().find_map(|meta| match repair::check_segment(&disk, shard, (meta.from, meta.to)) {
+        Ok(SegmentHealth::Intact(_)) => None,
+        Ok(SegmentHealth::Unreferenced | SegmentHealth::Reencoded(_)) => Some(format!("{} does not match the snapshot", meta.name())),
+        Ok(SegmentHealth::Damaged(_, damage)) => Some(format!("{}: {}", damage.file, damage.why)),
+        Err(error) => Some(format!("cannot read {}: {error}", meta.name())),
+    })
+}
+
+/// Returns true if every other member has durably recorded a later generation of `node` than the one in `copy`.
+pub fn is_outdated(copy: &LossyDisk, node: &Node, nodes: &[Arc<Node>]) -> bool {
+    let (Some(data_dir), Some(copied)) = (node.data_dir_id(), durable_generations(copy)) else { return false };
+    let cluster = membership::latest(nodes);
+    let others = nodes.iter().filter(|other| other.id != node.id && membership::state(&cluster, other).is_some());
+    others.into_iter().all(|other| {
+        let recorded = durable_generations(&other.disk()).and_then(|generations| generations.last_seen(data_dir));
+        recorded.is_some_and(|recorded| recorded.age > copied.current())
+    })
+}
+
+/// Returns the generations that a node would recover if it crashed now.
+fn durable_generations(disk: &LossyDisk) -> Option<Generations> {
+    let mut registry = Registry::open(&(Arc::new(disk.crash_image(0, "meta.redb")) as _)).ok()?;
+    StoredGenerations::read(&mut registry).ok().map(|stored| stored.ages)
+}

@@ -1,0 +1,152 @@
+//! The simulated environment of a node: a skewed clock that can jump, seeded randomness, threads that run in virtual time, and a process
+//! exit that only stops the current incarnation.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use millpond::storage::lossy::{SeededRng, LossyDisk};
+use millpond_actors::clock::Clock;
+use millpond_actors::env::{Blocking, ExitReason, Halt, Pool, Random};
+use tokio::time::{Instant, sleep};
+
+use crate::node::SimIncarnation;
+use crate::observe::Observer;
+
+/// The true time at the start of a run: 2026-01-01, in nanoseconds since the Unix epoch.
+pub const EPOCH: i64 = 1_767_225_600 * 1_000_000_000;
+
+/// A node's wall clock. It persists across restarts.
+#[derive(Debug)]
+pub struct SimClock {
+    start: Instant,
+    /// Nanoseconds ahead of the true time.
+    ahead: AtomicI64,
+}
+
+impl SimClock {
+    /// Creates a clock that is `ahead` nanoseconds ahead of the true time.
+    pub fn new(start: Instant, ahead: i64) -> Self {
+        Self { start, ahead: AtomicI64::new(ahead) }
+    }
+
+    pub fn jump(&self, by_ns: i64) {
+        self.ahead.fetch_add(by_ns, Ordering::Relaxed);
+    }
+}
+
+impl Clock for SimClock {
+    fn now(&self) -> i64 {
+        let since = i64::try_from(self.start.elapsed().as_nanos()).unwrap_or(i64::MAX);
+        EPOCH + since + self.ahead.load(Ordering::Relaxed)
+    }
+}
+
+/// A node's seeded random generator. It persists across restarts.
+#[derive(Debug)]
+pub struct SimRandom(Mutex<SeededRng>);
+
+impl SimRandom {
+    pub fn new(seed: u64) -> Self {
+        Self(Mutex::new(SeededRng::new(seed)))
+    }
+}
+
+impl Random for SimRandom {
+    fn next_u64(&self) -> u64 {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
+    }
+}
+
+/// The latency model for a node's blocking work, including disk I/O. It persists across restarts.
+#[derive(Debug)]
+pub struct WorkLatency {
+    rng: Mutex<SeededRng>,
+    /// Minimum and maximum duration of one job, in microseconds.
+    work_us: (u64, u64),
+    /// Slowdown multiplier.
+    factor: AtomicU64,
+}
+
+impl WorkLatency {
+    pub fn new(seed: u64, work_us: (u64, u64)) -> Self {
+        Self { rng: Mutex::new(SeededRng::new(seed)), work_us, factor: AtomicU64::new(1) }
+    }
+
+    /// Sets the slowdown multiplier.
+    pub fn set_slowdown(&self, factor: u64) {
+        self.factor.store(factor.max(1), Ordering::Relaxed);
+    }
+
+    fn sample(&self) -> Duration {
+        let (least, most) = self.work_us;
+        let generated = least + self.rng.lock().unwrap_or_else(PoisonError::into_inner).below(most - least + 1);
+        Duration::from_micros(generated * self.factor.load(Ordering::Relaxed))
+    }
+}
+
+/// The thread pools of one incarnation. A job sleeps for a random virtual duration and then runs instantly.
+#[derive(Debug)]
+pub struct SimThreads {
+    pub incarnation: Arc<SimIncarnation>,
+    pub latency: Arc<WorkLatency>,
+    /// The node's disk, which may lose power during a job.
+    pub disk: LossyDisk,
+    /// The reported number of worker threads.
+    pub workers: usize,
+    /// Stops the node if the WAL thread panics.
+    pub halt: Arc<SimHalt>,
+}
+
+impl Blocking for SimThreads {
+    fn run(&self, pool: Pool, work: Box<dyn FnOnce() + Send>) {
+        let (incarnation, disk, halt, wait) =
+            (Arc::clone(&self.incarnation), self.disk.clone(), Arc::clone(&self.halt), self.latency.sample());
+        tokio::spawn(async move {
+            sleep(wait).await;
+            if !incarnation.is_alive() {
+                return;
+            }
+            let done = catch_unwind(AssertUnwindSafe(work));
+            if disk.is_powered_off() {
+                incarnation.end(crate::node::StopReason::PowerLost);
+            } else if done.is_err() && pool == Pool::Wal {
+                halt.halt(ExitReason::Wal, "the WAL thread panicked");
+            }
+        });
+    }
+
+    fn workers(&self) -> usize {
+        self.workers
+    }
+}
+
+/// Simulates process exit by ending one incarnation.
+pub struct SimHalt {
+    pub incarnation: Arc<SimIncarnation>,
+    /// If the disk has lost power, the exit counts as a power loss.
+    pub disk: LossyDisk,
+    pub observed: Arc<Observer>,
+}
+
+impl std::fmt::Debug for SimHalt {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SimHalt")
+    }
+}
+
+impl Halt for SimHalt {
+    fn halt(&self, end: ExitReason, why: &str) {
+        if !self.incarnation.is_alive() {
+            return;
+        }
+        self.observed.trace.line(format_args!("n{} halted, {end:?}: {why}", self.incarnation.node));
+        let ending = if self.disk.is_powered_off() {
+            crate::node::StopReason::PowerLost
+        } else {
+            crate::node::StopReason::Halted(end, why.to_owned())
+        };
+        self.incarnation.end(ending);
+    }
+}

@@ -1,0 +1,29 @@
+//! Generates access control operations. In half of the seeds, operators create a few tokens, revoke some, and rate-limit a tenant.
+
+use super::SimRng;
+use crate::case::{Operation, TimedOperation};
+
+/// Earliest operation time. The cluster has usually formed by then.
+const FROM_MS: u64 = 2_000;
+const TOKENS_MAX: u64 = 4;
+
+pub(super) fn generate(seed: u64, busy_ms: u64) -> Vec<TimedOperation> {
+    let mut rng = SimRng::new(seed, "access");
+    if rng.one_in(2) {
+        return Vec::new();
+    }
+    let mut planned = Vec::new();
+    for token in 1..=rng.between(1, TOKENS_MAX) {
+        let made_ms = rng.between(FROM_MS, busy_ms);
+        planned.push(TimedOperation { at_ms: made_ms, operation: Operation::CreateToken { token } });
+        if !rng.one_in(3) {
+            let at_ms = rng.between(made_ms, busy_ms);
+            planned.push(TimedOperation { at_ms, operation: Operation::RevokeToken { token } });
+        }
+    }
+    let operation = Operation::LimitTenant { rate: rng.log_uniform(100, 100_000) };
+    planned.push(TimedOperation { at_ms: rng.between(FROM_MS, busy_ms), operation });
+    // No operation may start during convergence, which begins at `busy_ms`.
+    planned.retain(|planned| planned.at_ms < busy_ms);
+    planned
+}

@@ -1,0 +1,165 @@
+//! Generates membership scenarios: nodes that join and leave, operator actions, and placement settings.
+//!
+//! A third of the seeds have fixed membership. The others have one or two spare nodes and a few episodes, each of one kind: a lost node, a
+//! wiped node, a drain, replica moves, leadership transfers, or a change of the replication factor.
+//!
+//! Because replicas move, the generator cannot know whether a fault would destroy the last replica. That is decided at injection time, when
+//! the fault may be delayed or skipped. Only one combination is excluded here: bit flips with a replication factor of one.
+
+use super::SimRng;
+use crate::case::{Fault, Knobs, MembershipSettings, Operation, TimedOperation, TimedFault};
+
+/// Duration of the write phase. It is long enough to give up on a node and rehome its replicas.
+const BUSY_MS: (u64, u64) = (18_000, 36_000);
+/// Earliest operation time.
+const FROM_MS: u64 = 3_000;
+/// Minimum time between the start of an episode and the end of the write phase, so that the episode has an effect.
+const LAST_MS: u64 = 4_000;
+/// Range of the rehoming delay, within the values that the configuration allows.
+const REHOME_AFTER_MS: (u64, u64) = (2_000, 8_000);
+const SPARES_MAX: u64 = 2;
+const EPISODES_MAX: u64 = 3;
+/// Maximum replica moves or leadership transfers per episode.
+const MOVES_MAX: u64 = 5;
+
+/// A generated membership scenario.
+pub(super) struct Scenario {
+    pub(super) membership: MembershipSettings,
+    pub(super) operations: Vec<TimedOperation>,
+    /// Faults that lose or wipe a node.
+    pub(super) losses: Vec<TimedFault>,
+    /// Duration of the write phase, or `None` to use the normal range.
+    pub(super) busy_ms: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Episode {
+    Loss,
+    Wipe,
+    Drain,
+    Moves,
+    Leaders,
+    ReplicationFactor,
+}
+
+/// Episode kinds, each repeated according to its weight.
+const EPISODES: [Episode; 16] = {
+    use Episode::{ReplicationFactor, Drain, Leaders, Loss, Moves, Wipe};
+    [Loss, Loss, Loss, Loss, Loss, Wipe, Wipe, Wipe, Wipe, Drain, Drain, Drain, Moves, Moves, Leaders, ReplicationFactor]
+};
+
+/// Generates the scenario for a seed. `flips` is true if the case has bit flips.
+pub(super) fn generate(seed: u64, nodes: u64, knobs: &Knobs, flips: bool) -> Scenario {
+    let rng = SimRng::new(seed, "story");
+    let mut generator =
+        ScenarioGenerator { rng, nodes, spares: 0, knobs, flips, busy_ms: 0, operations: Vec::new(), losses: Vec::new() };
+    let rehome_after_ms = generator.rng.between(REHOME_AFTER_MS.0, REHOME_AFTER_MS.1);
+    let zones = if generator.rng.one_in(4) { generator.rng.between(2, 3) } else { 0 };
+    let rebalance = generator.rng.one_in(2);
+    if nodes < 3 || generator.rng.one_in(3) {
+        let membership = MembershipSettings { spares: 0, rehome_after_ms, rebalance, zones };
+        return Scenario { membership, operations: Vec::new(), losses: Vec::new(), busy_ms: None };
+    }
+    generator.busy_ms = generator.rng.between(BUSY_MS.0, BUSY_MS.1);
+    generator.spares = generator.rng.between(1, SPARES_MAX);
+    generator.spares();
+    if flips {
+        // Add moves, to check that corruption does not spread to other nodes.
+        generator.add_episode(Episode::Moves);
+    }
+    for _ in 0..generator.rng.between(1, EPISODES_MAX) {
+        let episode = *generator.rng.pick(&EPISODES);
+        generator.add_episode(episode);
+    }
+    let ScenarioGenerator { spares, busy_ms, mut operations, losses, .. } = generator;
+    operations.retain(|planned| planned.at_ms < busy_ms);
+    operations.sort_by_key(|planned| planned.at_ms);
+    let membership = MembershipSettings { spares, rehome_after_ms, rebalance, zones };
+    Scenario { membership, operations, losses, busy_ms: Some(busy_ms) }
+}
+
+struct ScenarioGenerator<'a> {
+    rng: SimRng,
+    nodes: u64,
+    spares: u64,
+    knobs: &'a Knobs,
+    flips: bool,
+    busy_ms: u64,
+    operations: Vec<TimedOperation>,
+    losses: Vec<TimedFault>,
+}
+
+impl ScenarioGenerator<'_> {
+    fn at(&mut self) -> u64 {
+        self.rng.between(FROM_MS, self.busy_ms - LAST_MS)
+    }
+
+    fn schedule(&mut self, at_ms: u64, operation: Operation) {
+        self.operations.push(TimedOperation { at_ms, operation });
+    }
+
+    /// Returns a random node, which may be a spare.
+    fn node(&mut self) -> u64 {
+        self.rng.between(1, self.nodes + self.spares)
+    }
+
+    fn shard(&mut self) -> u32 {
+        u32::try_from(self.rng.below(u64::from(self.knobs.shards))).expect("the shard count is small")
+    }
+
+    /// Adds the spare nodes. Most join early so that replicas have somewhere to move. Some are started before they are added.
+    fn spares(&mut self) {
+        for node in self.nodes + 1..=self.nodes + self.spares {
+            let at_ms = if self.rng.one_in(4) { self.at() } else { self.rng.between(FROM_MS, 2 * FROM_MS) };
+            if self.rng.one_in(2) {
+                let started_ms = self.rng.below(at_ms);
+                self.schedule(started_ms, Operation::Start { node });
+            }
+            self.schedule(at_ms, Operation::Add { node });
+        }
+    }
+
+    fn add_episode(&mut self, episode: Episode) {
+        let (at_ms, node) = (self.at(), self.node());
+        match episode {
+            Episode::Loss => self.losses.push(TimedFault { at_ms, fault: Fault::Lose { node, heedless: false } }),
+            Episode::Wipe => {
+                self.losses.push(TimedFault { at_ms, fault: Fault::Wipe { node } });
+                if !self.rng.one_in(4) {
+                    let replaced_ms = at_ms + self.rng.log_uniform(100, 6_000);
+                    self.schedule(replaced_ms, Operation::ReplaceStore { node });
+                }
+            }
+            Episode::Drain => {
+                self.schedule(at_ms, Operation::Drain { node });
+                let later_ms = at_ms + self.rng.log_uniform(100, 8_000);
+                match self.rng.below(4) {
+                    0 => self.schedule(later_ms, Operation::Undrain { node }),
+                    1 => {}
+                    _ => self.schedule(later_ms, Operation::Remove { node }),
+                }
+            }
+            Episode::Moves => {
+                for _ in 0..self.rng.between(1, MOVES_MAX) {
+                    let (at_ms, shard, pick) = (self.at(), self.shard(), self.rng.below(60));
+                    self.schedule(at_ms, Operation::Move { shard, pick });
+                }
+            }
+            Episode::Leaders => {
+                for _ in 0..self.rng.between(1, MOVES_MAX) {
+                    let (at_ms, shard, pick) = (self.at(), self.shard(), self.rng.below(60));
+                    self.schedule(at_ms, Operation::TransferLeader { shard, pick });
+                }
+            }
+            Episode::ReplicationFactor => {
+                let least = if self.flips { 3 } else { 1 };
+                let replication_factor = *self.rng.pick(&[least, 3, 5]);
+                self.schedule(at_ms, Operation::SetReplication { copies: replication_factor });
+                if self.rng.one_in(2) {
+                    let back_ms = at_ms + self.rng.log_uniform(500, 8_000);
+                    self.schedule(back_ms, Operation::SetReplication { copies: 3 });
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! Generates the settings of the stream protocol senders. Half of the seeds have them, and most of those also limit one sender's streams.
+
+use super::SimRng;
+use crate::case::{Operation, TimedOperation, SenderKnobs};
+
+/// Returns the sender settings and the stream limit operation, if the seed has them.
+pub(super) fn generate(seed: u64) -> (Option<SenderKnobs>, Option<TimedOperation>) {
+    let mut rng = SimRng::new(seed, "senders");
+    if rng.one_in(2) {
+        return (None, None);
+    }
+    let senders = SenderKnobs { pause_ms: rng.log_uniform(250, 1_500), unusable_times: !rng.one_in(4) };
+    let operation = Operation::LimitStreams { streams: *rng.pick(&[1, 2, 3]) };
+    let limit = TimedOperation { at_ms: rng.between(500, 4_000), operation };
+    (Some(senders), (!rng.one_in(4)).then_some(limit))
+}

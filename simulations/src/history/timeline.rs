@@ -1,0 +1,129 @@
+//! Checks that the records of one shard have consistent linearization points.
+//!
+//! Each offset has one point, and the points increase with the offsets. Every observation bounds a point: a record missing from a read was
+//! appended after the read started, and a record included in it was present before the read returned.
+//!
+//! Valid points exist if and only if no offset has a lower bound at or above the upper bound of the same or a later offset. Each point can
+//! then be placed just above the highest lower bound up to its offset.
+
+use millpond::id::{NodeId, ShardId};
+
+use super::violations::{Violations, Rule};
+use super::{Event, StoredRecord};
+
+/// The reason for a lower bound: why a record was appended after an event.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum LowerBoundReason {
+    /// The record was sent at that event.
+    Sent { producer: u64 },
+    /// A read that started at that event ended at offset `end`, before the record.
+    MissingFromRead { node: NodeId, end: usize },
+    /// A search that started at that event did not find the record.
+    MissingFromSearch,
+}
+
+/// The reason for an upper bound: why a record was present by an event.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum UpperBoundReason {
+    /// The record's request was acknowledged.
+    Stored { producer: u64, sent: Event },
+    /// A read reported an end offset after the record.
+    Read { node: NodeId, began: Event },
+    /// A search found the record.
+    Found { began: Event },
+    /// A local read returned the record.
+    Local { node: NodeId },
+    /// A tail returned the record.
+    Tailed { opened: Event },
+}
+
+/// The range of events that contains a record's linearization point.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Window {
+    pub(super) after: Event,
+    pub(super) by: Option<Event>,
+}
+
+/// The records of one shard, with the bounds on their linearization points.
+#[derive(Debug)]
+pub(super) struct ShardTimeline<'a> {
+    shard: ShardId,
+    pub(super) records: &'a [StoredRecord],
+    after: Vec<Option<(Event, LowerBoundReason)>>,
+    by: Vec<Option<(Event, UpperBoundReason)>>,
+}
+
+impl<'a> ShardTimeline<'a> {
+    pub(super) fn new(shard: ShardId, records: &'a [StoredRecord]) -> Self {
+        Self { shard, records, after: vec![None; records.len()], by: vec![None; records.len()] }
+    }
+
+    /// Adds a lower bound for the record at `position`. Does nothing if there is no such record.
+    pub(super) fn add_lower_bound(&mut self, position: usize, event: Event, why: LowerBoundReason) {
+        if let Some(bound) = self.after.get_mut(position)
+            && bound.is_none_or(|(highest, _)| highest < event)
+        {
+            *bound = Some((event, why));
+        }
+    }
+
+    /// Adds an upper bound for the record at `position`. Does nothing if there is no such record.
+    pub(super) fn add_upper_bound(&mut self, position: usize, event: Event, why: UpperBoundReason) {
+        if let Some(bound) = self.by.get_mut(position)
+            && bound.is_none_or(|(lowest, _)| lowest > event)
+        {
+            *bound = Some((event, why));
+        }
+    }
+
+    /// Reports each lower bound that contradicts an upper bound, once. Returns the window of each record if there is no contradiction.
+    pub(super) fn check(&self, findings: &mut Violations) -> Option<Vec<Window>> {
+        let mut windows = Vec::with_capacity(self.records.len());
+        let mut highest: Option<(usize, Event, LowerBoundReason)> = None;
+        let (mut reported, mut consistent) = (false, true);
+        for (position, (after, by)) in self.after.iter().zip(&self.by).enumerate() {
+            if let Some((event, why)) = *after
+                && highest.is_none_or(|(_, highest, _)| highest < event)
+            {
+                (highest, reported) = (Some((position, event, why)), false);
+            }
+            windows.push(Window { after: highest.map_or(Event::default(), |(_, event, _)| event), by: None });
+            let (Some(lower), Some((event, why))) = (highest, *by) else { continue };
+            if lower.1 >= event && !reported {
+                (reported, consistent) = (true, false);
+                findings.add(Rule::Linearizable, || self.contradiction(lower, (position, event, why)));
+            }
+        }
+        let mut lowest: Option<Event> = None;
+        for (window, by) in windows.iter_mut().zip(&self.by).rev() {
+            lowest = lowest.into_iter().chain(by.map(|(event, _)| event)).min();
+            window.by = lowest;
+        }
+        consistent.then_some(windows)
+    }
+
+    fn contradiction(&self, lower: (usize, Event, LowerBoundReason), upper: (usize, Event, UpperBoundReason)) -> String {
+        let (at, after, why_after) = lower;
+        let (behind, by, why_by) = upper;
+        let late = match why_after {
+            LowerBoundReason::Sent { producer } => format!("producer {producer} sent it then"),
+            LowerBoundReason::MissingFromRead { node, end } => format!("a read on node {node} that began then reported end offset {end}"),
+            LowerBoundReason::MissingFromSearch => "a search that began then did not find it".to_owned(),
+        };
+        let early = match why_by {
+            UpperBoundReason::Stored { producer, sent } => {
+                format!("the request that producer {producer} sent at {sent} was acknowledged")
+            }
+            UpperBoundReason::Read { node, began } => format!("a read on node {node} that began at {began} included it"),
+            UpperBoundReason::Found { began } => format!("a search that began at {began} found it"),
+            UpperBoundReason::Local { node } => format!("node {node} returned it from its local replica"),
+            UpperBoundReason::Tailed { opened } => format!("the tail opened at {opened} returned it"),
+        };
+        let (shard, id) = (self.shard, self.records[at].id);
+        let there = match at == behind {
+            true => "it was already present".to_owned(),
+            false => format!("the later id {} at offset {behind} was already present", self.records[behind].id),
+        };
+        format!("in {shard} id {id} at offset {at} was appended after {after} ({late}), but {there} by {by} ({early})")
+    }
+}

@@ -1,0 +1,103 @@
+//! Generates LogQL queries for a simulated cluster, and checks the responses with the reference evaluator.
+//!
+//! During faults the exact set of stored records is unknown. Records acknowledged before a query must be in its result, and records sent
+//! before its response may be. For a monotonic query, the result must lie between the reference results for these two sets. If the sets are
+//! equal, the result is compared exactly. A partial response is only checked against the upper bound.
+
+mod random_queries;
+mod response;
+mod check;
+#[cfg(test)]
+mod tests;
+
+use millpond::access::SINGLE_TENANT;
+
+use crate::client::escape;
+use crate::reference::QueryTime;
+use crate::reference::generate::GeneratedQuery;
+
+pub use random_queries::QueryContext;
+pub(crate) use random_queries::{question, tail};
+pub use response::{ResponseData, ParsedResponse, Stream, parse_response};
+pub use check::{CheckedResponse, CandidateRecords, check_response, time_range};
+
+/// All record timestamps are within this many nanoseconds of the start of the run.
+pub const RANGE: i64 = 3_600 * 1_000_000_000;
+
+/// A query API request.
+#[derive(Clone, Debug)]
+pub struct ApiQuery {
+    pub what: QueryKind,
+    /// Whether the response may omit a shard.
+    pub partial: bool,
+    /// Whether to request structured metadata and parsed labels separately from stream labels.
+    pub categorized: bool,
+}
+
+/// The endpoint and arguments of a query API request.
+#[derive(Clone, Debug)]
+pub enum QueryKind {
+    /// A LogQL query.
+    Query {
+        text: String,
+        /// The parsed query and its time range.
+        generated: Box<GeneratedQuery>,
+        /// Whether the query is monotonic: adding a record never decreases a value in the result.
+        monotonic: bool,
+    },
+    /// Label names.
+    Names,
+    /// The values of a label.
+    Values(String),
+    /// The streams that match a selector.
+    Series(String),
+    /// Bytes per client, for the streams that match a selector.
+    Volume(String),
+}
+
+impl ApiQuery {
+    /// Returns the request path and query string. Metadata requests cover the whole time range around `epoch`.
+    pub fn uri(&self, epoch: i64) -> String {
+        let range = format!("start={}&end={}", epoch - RANGE, epoch + RANGE);
+        let mut uri = match &self.what {
+            QueryKind::Query { text, generated, .. } => match generated.ask {
+                QueryTime::Range { start, end, step, limit, forward } => {
+                    let direction = if forward { "forward" } else { "backward" };
+                    let step = format!("{}ms", step / 1_000_000);
+                    let text = escape(text);
+                    format!(
+                        "/loki/api/v1/query_range?query={text}&start={start}&end={end}&step={step}&limit={limit}\
+                         &direction={direction}"
+                    )
+                }
+                QueryTime::Instant(time) => format!("/loki/api/v1/query?query={}&time={time}", escape(text)),
+            },
+            QueryKind::Names => format!("/loki/api/v1/labels?{range}"),
+            QueryKind::Values(name) => format!("/loki/api/v1/label/{name}/values?{range}"),
+            QueryKind::Series(selector) => format!("/loki/api/v1/series?match[]={}&{range}", escape(selector)),
+            QueryKind::Volume(selector) => {
+                format!("/loki/api/v1/index/volume?query={}&targetLabels=client&{range}", escape(selector))
+            }
+        };
+        if self.partial {
+            uri.push_str("&partial=true");
+        }
+        uri
+    }
+
+    pub fn headers(&self) -> Vec<(&'static str, &'static str)> {
+        let categorize = self.categorized.then_some(("x-loki-response-encoding-flags", "categorize-labels"));
+        // This request has no selector, so without a tenant it would also return the labels of the stream protocol senders.
+        let tenant = matches!(self.what, QueryKind::Names).then_some(("x-scope-orgid", SINGLE_TENANT));
+        categorize.into_iter().chain(tenant).collect()
+    }
+}
+
+impl std::fmt::Display for ApiQuery {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.what {
+            QueryKind::Query { text, generated, .. } => write!(f, "{text} ({:?})", generated.ask),
+            other @ (QueryKind::Names | QueryKind::Values(_) | QueryKind::Series(_) | QueryKind::Volume(_)) => write!(f, "{other:?}"),
+        }
+    }
+}

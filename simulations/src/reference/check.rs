@@ -1,0 +1,204 @@
+//! Differential test: runs a seed's queries on both the query engine and the reference evaluator, and reports the differences.
+
+use std::collections::BTreeMap;
+use std::ops::AddAssign;
+
+use anyhow::{Context as _, Result};
+use millpond::query::ast::{AggregateOp, Expr, MetricExpr};
+use millpond::query::error::QueryError;
+
+use super::generate::{self, GeneratedQuery};
+use super::engine::EngineShards;
+use super::{ReferenceResult, QueryTime, EvaluationError, Record, LabelMap, evaluate_query};
+use crate::generator::SimRng;
+
+/// Number of queries per seed. They all run on the same data.
+pub const QUERIES: u64 = 20;
+/// Relative and absolute tolerance for comparing floats, because the summation order affects the last digits.
+const RELATIVE_TOLERANCE: f64 = 1e-9;
+const ABSOLUTE_TOLERANCE: f64 = 1e-6;
+
+/// Statistics and differences of one or more seeds.
+#[derive(Clone, Debug, Default)]
+pub struct ComparisonReport {
+    /// Number of queries run.
+    pub queries: u64,
+    /// Number of queries with a non-empty result.
+    pub non_empty: u64,
+    /// Number of queries that failed in the reference evaluator, and so must fail in the engine.
+    pub failed: u64,
+    /// How often each LogQL construct was used.
+    pub constructs: BTreeMap<String, u64>,
+    pub differences: Vec<Difference>,
+}
+
+/// A query for which the engine and the reference evaluator disagree.
+#[derive(Clone, Debug)]
+pub struct Difference {
+    pub seed: u64,
+    /// The index of the query within the seed.
+    pub number: u64,
+    pub query: String,
+    pub ask: QueryTime,
+    /// A description of the difference.
+    pub what: String,
+}
+
+impl AddAssign for ComparisonReport {
+    fn add_assign(&mut self, other: Self) {
+        self.queries += other.queries;
+        self.non_empty += other.non_empty;
+        self.failed += other.failed;
+        other.constructs.into_iter().for_each(|(name, count)| *self.constructs.entry(name).or_default() += count);
+        self.differences.extend(other.differences);
+    }
+}
+
+/// Runs the queries of a seed and compares the results.
+pub fn run(seed: u64) -> Result<ComparisonReport> {
+    let batches = generate::data::batches(&mut SimRng::new(seed, "logql data"));
+    let world = EngineShards::new(&batches).with_context(|| format!("storing the records of seed {seed}"))?;
+    let records: Vec<Record> = batches.into_iter().flat_map(|batch| batch.records).collect();
+    let mut rng = SimRng::new(seed, "logql queries");
+    let mut report = ComparisonReport::default();
+    for number in 0..QUERIES {
+        let generated = generate::query(&mut rng);
+        report.queries += 1;
+        let found = world.answer(&generated.query, generated.ask, number as usize % 3);
+        for construct in generate::used(&generated.query, generated.ask) {
+            *report.constructs.entry(construct).or_default() += 1;
+        }
+        let expected = evaluate_query(&records, &generated.query, generated.ask);
+        match &expected {
+            Ok(expected) if is_non_empty(expected) => report.non_empty += 1,
+            Ok(_) => {}
+            Err(_) => report.failed += 1,
+        }
+        let what = match found {
+            Ok(found) => compare(&records, &generated, expected, found),
+            Err(error) => Some(format!("{error:#}")),
+        };
+        report.differences.extend(what.map(|what| {
+            let GeneratedQuery { query, ask } = generated;
+            Difference { seed, number, query: query.to_string(), ask, what }
+        }));
+    }
+    Ok(report)
+}
+
+fn is_non_empty(answer: &ReferenceResult) -> bool {
+    match answer {
+        ReferenceResult::Rows(rows) => !rows.is_empty(),
+        ReferenceResult::Matrix(series) => !series.is_empty(),
+        ReferenceResult::Vector(series) => !series.is_empty(),
+        ReferenceResult::Scalar(_) => true,
+    }
+}
+
+fn compare(
+    records: &[Record],
+    generated: &GeneratedQuery,
+    expected: Result<ReferenceResult, EvaluationError>,
+    found: Result<ReferenceResult, QueryError>,
+) -> Option<String> {
+    let (expected, found) = match (expected, found) {
+        (Err(_), Err(refused @ QueryError::Parse { .. })) => return Some(refused.to_string()),
+        (Err(_), Err(_)) => return None,
+        (Err(expected), Ok(found)) => {
+            return Some(format!("expected the query to fail ({expected:?}), but got\n{}", format_result(&found)));
+        }
+        (Ok(expected), Err(found)) => {
+            return Some(format!("expected\n{}\nbut the query failed: {found}", format_result(&expected)));
+        }
+        (Ok(expected), Ok(found)) => (expected, found),
+    };
+    differs(records, generated, &expected, &found)
+}
+
+/// Describes the difference between two results, if any. Floats are compared with a tolerance, and ties in rankings may be broken either
+/// way.
+pub(crate) fn differs<'a>(
+    records: impl IntoIterator<Item = &'a Record>,
+    generated: &GeneratedQuery,
+    expected: &ReferenceResult,
+    found: &ReferenceResult,
+) -> Option<String> {
+    let same = match (&generated.query, expected, found) {
+        (_, ReferenceResult::Rows(expected), ReferenceResult::Rows(found)) => expected == found,
+        (_, ReferenceResult::Scalar(expected), ReferenceResult::Scalar(found)) => near(*expected, *found),
+        (Expr::Metric(MetricExpr::Aggregate { op, inner, .. }), _, _) if is_ranking(*op) => {
+            rankings_match(records, inner, generated.ask, expected, found)
+        }
+        (
+            Expr::Metric(MetricExpr::Aggregate { op: AggregateOp::Sort | AggregateOp::SortDesc, .. }),
+            ReferenceResult::Vector(in_order),
+            ReferenceResult::Vector(found_order),
+        ) => {
+            let values = |series: &[(LabelMap, f64)]| -> Vec<f64> { series.iter().map(|(_, value)| *value).collect() };
+            values(in_order) == values(found_order) && points_match(&points(expected), &points(found))
+        }
+        (_, expected, found) => points_match(&points(expected), &points(found)),
+    };
+    (!same).then(|| format!("expected\n{}\nbut got\n{}", format_result(expected), format_result(found)))
+}
+
+fn is_ranking(op: AggregateOp) -> bool {
+    matches!(op, AggregateOp::Topk | AggregateOp::Bottomk | AggregateOp::ApproxTopk)
+}
+
+/// The values of a metric result, by series and step index.
+pub(crate) type Points = BTreeMap<(LabelMap, u32), f64>;
+
+pub(crate) fn points(answer: &ReferenceResult) -> Points {
+    match answer {
+        ReferenceResult::Rows(_) => Points::new(),
+        ReferenceResult::Matrix(series) => {
+            let all = series.iter().flat_map(|(labels, points)| points.iter().map(move |point| (labels, point)));
+            all.map(|(labels, (point, value))| ((labels.clone(), *point), *value)).collect()
+        }
+        ReferenceResult::Vector(series) => series.iter().map(|(labels, value)| ((labels.clone(), 0), *value)).collect(),
+        ReferenceResult::Scalar(number) => Points::from([((LabelMap::new(), 0), *number)]),
+    }
+}
+
+/// Returns true if two floats are equal within the tolerance, or both NaN.
+pub(crate) fn near(left: f64, right: f64) -> bool {
+    left == right
+        || (left.is_nan() && right.is_nan())
+        || (left - right).abs() <= (left.abs().max(right.abs()) * RELATIVE_TOLERANCE).max(ABSOLUTE_TOLERANCE)
+}
+
+fn points_match(expected: &Points, found: &Points) -> bool {
+    expected.len() == found.len()
+        && expected.iter().zip(found).all(|(expected, found)| expected.0 == found.0 && near(*expected.1, *found.1))
+}
+
+/// Compares `topk` or `bottomk` results, allowing for ties. Each step must have the same values, and each returned series must really have
+/// its value.
+fn rankings_match<'a>(
+    records: impl IntoIterator<Item = &'a Record>,
+    inner: &MetricExpr,
+    ask: QueryTime,
+    expected: &ReferenceResult,
+    found: &ReferenceResult,
+) -> bool {
+    let values = |answer: &ReferenceResult| {
+        let mut values: Vec<(u32, u64)> =
+            points(answer).into_iter().map(|((_, point), value)| (point, value.to_bits())).collect();
+        values.sort_unstable();
+        values
+    };
+    let Ok(all) = evaluate_query(records, &Expr::Metric(inner.clone()), ask) else { return false };
+    let all = points(&all);
+    values(expected) == values(found) && points(found).iter().all(|(series, value)| all.get(series) == Some(value))
+}
+
+fn format_result(answer: &ReferenceResult) -> String {
+    let lines: Vec<String> = match answer {
+        ReferenceResult::Rows(rows) => rows.iter().map(|row| format!("{row:?}")).collect(),
+        ReferenceResult::Matrix(series) => series.iter().map(|series| format!("{series:?}")).collect(),
+        ReferenceResult::Vector(series) => series.iter().map(|series| format!("{series:?}")).collect(),
+        ReferenceResult::Scalar(number) => vec![number.to_string()],
+    };
+    if lines.is_empty() { "(empty)".to_owned() } else { lines.join("\n") }
+}

@@ -1,0 +1,165 @@
+//! Runs the real query engine over the generated records, and converts its results to the reference evaluator's types. The shards have
+//! heads, sealed segments and late records, and are queried the same way as by a node.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use millpond::block::l0;
+use millpond::id::{Index, IdempotencyKey, ShardId, Term};
+use millpond::label::Labels;
+use millpond::query::ShardView;
+use millpond::query::ast::Expr;
+use millpond::query::error::QueryError;
+use millpond::query::merge::{ResultRecord, ResultMerger, ResultData};
+use millpond::query::partial::PartialResult;
+use millpond::query::plan::{Direction, Query, RangeParameters, ShardRequest};
+use millpond::query::scan::Scan;
+use millpond::record::{Record as Stored, StreamRecords};
+use millpond::shard::{ShardApplyResult, Command, SealJob, Shard, ShardError, ShardOptions, SubBatch};
+use millpond::storage::lossy::LossyDisk;
+use millpond::storage::segment::{Segment, SegmentWriter};
+
+use super::generate::data::Batch;
+use super::{ReferenceResult, QueryTime, Record, Row, LabelMap};
+
+const TENANT: &str = "t";
+
+/// The shards that queries run on.
+pub(super) struct EngineShards(Vec<ShardView>);
+
+impl EngineShards {
+    pub(super) fn new(batches: &[Batch]) -> Result<Self> {
+        let disk = LossyDisk::new(1);
+        let mut shards: Vec<u32> = batches.iter().map(|batch| batch.shard).collect();
+        shards.sort_unstable();
+        shards.dedup();
+        let view = |shard: u32| view(&disk, ShardId(shard), batches.iter().filter(|batch| batch.shard == shard));
+        shards.into_iter().map(view).collect::<Result<_>>().map(Self)
+    }
+
+    /// Runs the query's text through the engine. The shards' partial results are merged starting with shard index `first`.
+    pub(super) fn answer(&self, query: &Expr, ask: QueryTime, first: usize) -> Result<Result<ReferenceResult, QueryError>> {
+        let text = query.to_string();
+        let parsed = match ask {
+            QueryTime::Range { start, end, step, limit, forward } => {
+                let direction = if forward { Direction::Forward } else { Direction::Backward };
+                let parameters = RangeParameters { start, end, step: Some(step), limit: Some(limit as u64), direction };
+                Query::range(&text, parameters)
+            }
+            QueryTime::Instant(time) => Query::instant(&text, time),
+        };
+        let parsed = match parsed {
+            Ok(parsed) => parsed,
+            Err(error) => return Ok(Err(error)),
+        };
+        let same = match &parsed {
+            Query::Logs(logs) => *query == Expr::Logs(logs.logs.clone()),
+            Query::Metric(metric) => *query == Expr::Metric(metric.expr.clone()),
+            Query::Streams(_) | Query::Overview(_) => false,
+        };
+        ensure!(same, "the printed query parsed as a different query: {parsed:?}");
+        Ok(self.run_query(parsed, first).map(answer))
+    }
+
+    fn run_query(&self, query: Query, first: usize) -> Result<ResultData, QueryError> {
+        let mut gather = ResultMerger::new(query, TENANT);
+        for (number, request) in gather.requests().into_iter().enumerate() {
+            let views = self.0.iter().cycle().skip(first).take(self.0.len());
+            for view in views {
+                let mut next = Some(request.clone());
+                while let Some(request) = next {
+                    next = gather.add(number, scan_via_wire(&request, view)?)?;
+                }
+            }
+        }
+        Ok(gather.finish()?.data)
+    }
+}
+
+fn scan_via_wire(request: &ShardRequest, view: &ShardView) -> Result<PartialResult, QueryError> {
+    let request = ShardRequest::decode(&request.encode())?;
+    let mut scan = Scan::new(&request, view)?;
+    while scan.step()? {}
+    PartialResult::decode(&scan.finish().encode()?)
+}
+
+fn view<'a>(disk: &LossyDisk, id: ShardId, batches: impl Iterator<Item = &'a Batch>) -> Result<ShardView> {
+    let mut shard = Shard::new(id, ShardOptions::default());
+    let (mut index, mut segments) = (0, Vec::new());
+    let mut encoder = l0::BatchEncoder::new();
+    for batch in batches {
+        index += 1;
+        let streams: Vec<StreamRecords> = batch.records.iter().map(stream).collect();
+        let batch_bytes = encoder.encode(TENANT, &streams);
+        let sub = SubBatch {
+            key: IdempotencyKey(u128::from(index)),
+            body: 0,
+            part: 0,
+            restored: false,
+            streams_max: None,
+            batch: batch_bytes,
+        };
+        shard.apply(Index(index), Term(1), &Command::encode_batch(&[sub])).context("applying a batch")?;
+        if batch.seal {
+            index += 1;
+            let applied = shard.apply(Index(index), Term(1), &Command::encode_seal(Index(0))).context("sealing")?;
+            let ShardApplyResult::Seal(job) = applied else { bail!("a seal command did not produce a seal job") };
+            segments.push(sealed(disk, &job)?);
+            shard.release_sealed(job.position().index);
+        }
+    }
+    let (first, end) = (shard.first_offset(), shard.next_offset());
+    Ok(ShardView { shard: id, first, end, head: shard.view(), segments })
+}
+
+fn stream(record: &Record) -> StreamRecords {
+    let labels = Labels::new(record.labels.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+    let metadata = record.metadata.iter().map(|(name, value)| (name.as_str().into(), value.as_str().into())).collect();
+    StreamRecords {
+        labels,
+        records: vec![Stored { timestamp: record.timestamp, line: record.line.as_str().into(), metadata }],
+    }
+}
+
+fn sealed(disk: &LossyDisk, job: &SealJob) -> Result<Arc<Segment>> {
+    let (from, _) = job.offsets().context("an empty head was sealed")?;
+    let mut writer = SegmentWriter::create(disk, job.shard(), from)?;
+    let proof = job.encode(|block| {
+        writer.push(&block.bytes, block.summary, &block.streams).expect("the disk is in memory");
+        Ok::<_, ShardError>(())
+    });
+    let meta = writer.finish(proof?.context("an empty head was sealed")?.digest)?;
+    Ok(Arc::new(Segment::open(disk, job.shard(), &meta)?))
+}
+
+fn set(labels: &Labels) -> LabelMap {
+    labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
+fn answer(outcome: ResultData) -> ReferenceResult {
+    match outcome {
+        ResultData::Records(records) => ReferenceResult::Rows(records.into_iter().map(row).collect()),
+        ResultData::Matrix(_, series) => {
+            ReferenceResult::Matrix(series.into_iter().map(|series| (set(&series.labels), series.points)).collect())
+        }
+        ResultData::Vector(_, values) => {
+            ReferenceResult::Vector(values.iter().map(|(labels, value)| (set(labels), *value)).collect())
+        }
+        ResultData::Scalar(_, number) => ReferenceResult::Scalar(number),
+        ResultData::Texts(_) | ResultData::Series(_) | ResultData::Overview(_) => ReferenceResult::Matrix(BTreeMap::new()),
+    }
+}
+
+/// Converts a record to a result row. Metadata becomes labels, with the suffix `_extracted` if a stream label has the same name.
+pub(crate) fn row(record: ResultRecord) -> Row {
+    let mut labels = set(&record.labels);
+    for (name, value) in record.metadata {
+        let name = if record.labels.get(&name).is_some() { format!("{name}_extracted") } else { name };
+        labels.insert(name, value);
+    }
+    labels.extend(record.parsed.into_iter().filter(|(_, value)| !value.is_empty()));
+    // The wording of error details is specific to the engine.
+    labels.remove("__error_details__");
+    (record.timestamp, (record.shard.0, record.offset), labels, record.line)
+}

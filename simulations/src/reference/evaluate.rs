@@ -1,0 +1,250 @@
+//! Evaluates metric expressions at one point in time: vector aggregations and binary operators.
+
+use std::collections::BTreeMap;
+
+use millpond::query::ast::{AggregateOp, BinaryOp, Cardinality, Grouping, VectorMatching, MetricExpr, RangeExpr, RangeOp};
+
+use super::pipeline::comparison_holds;
+use super::samples::{Sample, grouped, evaluate_range, samples};
+use super::{ReferenceResult, EvaluationError, Record, LabelMap, texts};
+
+/// The value of an expression at one point in time.
+pub(super) enum Value {
+    Scalar(f64),
+    /// Series and their values. The order only matters if the outermost expression sorts.
+    Vector(Vec<(LabelMap, f64)>),
+}
+
+impl Value {
+    pub(super) fn answer(self) -> ReferenceResult {
+        match self {
+            Self::Scalar(number) => ReferenceResult::Scalar(number),
+            Self::Vector(series) => ReferenceResult::Vector(series),
+        }
+    }
+
+    /// Returns the value as series. A scalar becomes one series without labels.
+    pub(super) fn series(self) -> Vec<(LabelMap, f64)> {
+        match self {
+            Self::Scalar(number) => vec![(LabelMap::new(), number)],
+            Self::Vector(series) => series,
+        }
+    }
+}
+
+pub(super) struct Evaluator<'a> {
+    records: Vec<&'a Record>,
+    /// Caches the samples of each range expression by its address, since they do not depend on the evaluation time.
+    selected: BTreeMap<*const RangeExpr, Vec<Sample>>,
+}
+
+impl<'a> Evaluator<'a> {
+    pub(super) fn new(records: Vec<&'a Record>) -> Self {
+        Self { records, selected: BTreeMap::new() }
+    }
+
+    /// Evaluates a range aggregation. `above` is the grouping pushed down from the enclosing aggregation.
+    fn ranged(&mut self, range: &RangeExpr, above: Option<&Grouping>, time: i64) -> Result<Vec<(LabelMap, f64)>, EvaluationError> {
+        let groups = range.grouping.as_ref().or(above);
+        let samples = self.selected.entry(range).or_insert_with(|| samples(&self.records, range, groups));
+        evaluate_range(range, samples, time)
+    }
+
+    pub(super) fn at(&mut self, expr: &MetricExpr, time: i64) -> Result<Value, EvaluationError> {
+        Ok(match expr {
+            MetricExpr::Number(number) => Value::Scalar(*number),
+            MetricExpr::Vector(number) => Value::Vector(vec![(LabelMap::new(), *number)]),
+            MetricExpr::Range(range) => Value::Vector(self.ranged(range, None, time)?),
+            MetricExpr::Aggregate { op, parameter, grouping, inner } => {
+                let series = if let MetricExpr::Range(range) = &**inner
+                    && can_push_down_grouping(*op, range.op)
+                {
+                    self.ranged(range, Some(grouping), time)?
+                } else {
+                    self.at(inner, time)?.series()
+                };
+                Value::Vector(aggregate(*op, *parameter, grouping, series))
+            }
+            MetricExpr::Binary { op, bool_modifier, matching, cardinality, left, right } => {
+                let operator = Operator { op: *op, gives_bool: *bool_modifier, matching, cardinality };
+                match (self.at(left, time)?, self.at(right, time)?) {
+                    (Value::Scalar(left), Value::Scalar(right)) => Value::Scalar(operator.number(left, right)),
+                    (Value::Vector(left), Value::Scalar(right)) => {
+                        let value = |(labels, left)| Some((labels, operator.apply_to_sample(left, left, right)?));
+                        Value::Vector(left.into_iter().filter_map(value).collect())
+                    }
+                    (Value::Scalar(left), Value::Vector(right)) => {
+                        let value = |(labels, right)| Some((labels, operator.apply_to_sample(right, left, right)?));
+                        Value::Vector(right.into_iter().filter_map(value).collect())
+                    }
+                    (Value::Vector(left), Value::Vector(right)) => Value::Vector(operator.vectors(left, right)?),
+                }
+            }
+            MetricExpr::LabelReplace { inner, to, replacement, from, regex } => {
+                let expression = texts::regex(&format!("^(?s:{regex})$"));
+                let mut series = self.at(inner, time)?.series();
+                for (labels, _) in &mut series {
+                    let value = labels.get(from).cloned().unwrap_or_default();
+                    if let Some(captures) = expression.captures(&value) {
+                        let mut text = String::new();
+                        captures.expand(replacement, &mut text);
+                        labels.insert(to.clone(), text);
+                        labels.retain(|_, value| !value.is_empty());
+                    }
+                }
+                Value::Vector(require_unique_labels(series)?)
+            }
+        })
+    }
+}
+
+/// Returns true if an aggregation's grouping can be pushed down into the range aggregation, as for a sum of sums or a maximum of maxima.
+fn can_push_down_grouping(above: AggregateOp, range: RangeOp) -> bool {
+    use RangeOp::{BytesOverTime, BytesRate, CountOverTime, MaxOverTime, MinOverTime, Rate, SumOverTime};
+    let below = match above {
+        AggregateOp::Sum => &[CountOverTime, Rate, BytesOverTime, BytesRate, SumOverTime][..],
+        AggregateOp::Min => &[MinOverTime],
+        AggregateOp::Max => &[MaxOverTime],
+        AggregateOp::Count
+        | AggregateOp::Avg
+        | AggregateOp::Stddev
+        | AggregateOp::Stdvar
+        | AggregateOp::Topk
+        | AggregateOp::Bottomk
+        | AggregateOp::ApproxTopk
+        | AggregateOp::Sort
+        | AggregateOp::SortDesc => &[],
+    };
+    below.contains(&range)
+}
+
+/// Returns the series, or fails if two have the same labels.
+fn require_unique_labels(series: Vec<(LabelMap, f64)>) -> Result<Vec<(LabelMap, f64)>, EvaluationError> {
+    let names: std::collections::BTreeSet<&LabelMap> = series.iter().map(|(labels, _)| labels).collect();
+    if names.len() == series.len() { Ok(series) } else { Err(EvaluationError::Matching) }
+}
+
+fn aggregate(op: AggregateOp, parameter: Option<u32>, grouping: &Grouping, series: Vec<(LabelMap, f64)>) -> Vec<(LabelMap, f64)> {
+    let mut groups: BTreeMap<LabelMap, Vec<(LabelMap, f64)>> = BTreeMap::new();
+    for (labels, value) in series {
+        groups.entry(grouped(grouping, &labels)).or_default().push((labels, value));
+    }
+    let sorted = |mut group: Vec<(LabelMap, f64)>, descending: bool| {
+        group.sort_by(|a, b| if descending { b.1.total_cmp(&a.1) } else { a.1.total_cmp(&b.1) });
+        group.truncate(parameter.map_or(usize::MAX, |most| most as usize));
+        group
+    };
+    let one = |(labels, group): (LabelMap, Vec<(LabelMap, f64)>)| {
+        let values = || group.iter().map(|(_, value)| *value);
+        let (count, sum): (f64, f64) = (group.len() as f64, values().sum());
+        let variance = || values().map(|value| (value - sum / count).powi(2)).sum::<f64>() / count;
+        let value = match op {
+            AggregateOp::Sum => sum,
+            AggregateOp::Count => count,
+            AggregateOp::Min => values().fold(f64::NAN, f64::min),
+            AggregateOp::Max => values().fold(f64::NAN, f64::max),
+            AggregateOp::Avg => sum / count,
+            AggregateOp::Stddev => variance().sqrt(),
+            AggregateOp::Stdvar => variance(),
+            AggregateOp::Topk | AggregateOp::ApproxTopk | AggregateOp::SortDesc => return sorted(group, true),
+            AggregateOp::Bottomk | AggregateOp::Sort => return sorted(group, false),
+        };
+        vec![(labels, value)]
+    };
+    groups.into_iter().flat_map(one).collect()
+}
+
+struct Operator<'a> {
+    op: BinaryOp,
+    gives_bool: bool,
+    matching: &'a VectorMatching,
+    cardinality: &'a Cardinality,
+}
+
+impl Operator<'_> {
+    /// Applies the operator to two numbers. A comparison gives 0 or 1.
+    fn number(&self, left: f64, right: f64) -> f64 {
+        match self.op {
+            BinaryOp::Add => left + right,
+            BinaryOp::Subtract => left - right,
+            BinaryOp::Multiply => left * right,
+            // Loki's documentation says "Dividing by zero (which produces `NaN`)". That includes non-zero dividends.
+            BinaryOp::Divide if right == 0.0 => f64::NAN,
+            BinaryOp::Divide => left / right,
+            BinaryOp::Modulo => left % right,
+            BinaryOp::Power => left.powf(right),
+            BinaryOp::Compare(compare) => f64::from(u8::from(comparison_holds(compare, left.partial_cmp(&right)))),
+            BinaryOp::And | BinaryOp::Or | BinaryOp::Unless => f64::NAN,
+        }
+    }
+
+    /// Applies the operator to a sample. A comparison without `bool` acts as a filter, and returns `kept` or `None`.
+    fn apply_to_sample(&self, kept: f64, left: f64, right: f64) -> Option<f64> {
+        let value = self.number(left, right);
+        let filters = matches!(self.op, BinaryOp::Compare(_)) && !self.gives_bool;
+        if filters { (value == 1.0).then_some(kept) } else { Some(value) }
+    }
+
+    /// Returns the labels on which series are matched.
+    fn key(&self, labels: &LabelMap) -> LabelMap {
+        match self.matching {
+            VectorMatching::On(names) => grouped(&Grouping::By(names.clone()), labels),
+            VectorMatching::Ignoring(names) => grouped(&Grouping::Without(names.clone()), labels),
+        }
+    }
+
+    fn vectors(&self, left: Vec<(LabelMap, f64)>, right: Vec<(LabelMap, f64)>) -> Result<Vec<(LabelMap, f64)>, EvaluationError> {
+        let has_match = |series: &[(LabelMap, f64)], labels: &LabelMap| series.iter().any(|(o, _)| self.key(o) == self.key(labels));
+        match self.op {
+            BinaryOp::And => Ok(left.into_iter().filter(|(labels, _)| has_match(&right, labels)).collect()),
+            BinaryOp::Unless => Ok(left.into_iter().filter(|(labels, _)| !has_match(&right, labels)).collect()),
+            BinaryOp::Or => {
+                let more: Vec<_> = right.into_iter().filter(|(labels, _)| !has_match(&left, labels)).collect();
+                Ok(left.into_iter().chain(more).collect())
+            }
+            BinaryOp::Add
+            | BinaryOp::Subtract
+            | BinaryOp::Multiply
+            | BinaryOp::Divide
+            | BinaryOp::Modulo
+            | BinaryOp::Power
+            | BinaryOp::Compare(_) => match self.cardinality {
+                Cardinality::OneToOne => self.joined(&left, &right, None, |value, other| (value, other)),
+                Cardinality::ManyToOne(taken) => self.joined(&left, &right, Some(taken), |value, other| (value, other)),
+                Cardinality::OneToMany(taken) => self.joined(&right, &left, Some(taken), |value, other| (other, value)),
+            },
+        }
+    }
+
+    /// Joins each series of `many` with its match in `one`. `taken` lists the labels to copy from the match. `None` means one-to-one
+    /// matching, which keeps only the matching labels.
+    fn joined(
+        &self,
+        many: &[(LabelMap, f64)],
+        one: &[(LabelMap, f64)],
+        taken: Option<&Vec<String>>,
+        sides: impl Fn(f64, f64) -> (f64, f64),
+    ) -> Result<Vec<(LabelMap, f64)>, EvaluationError> {
+        let keys: std::collections::BTreeSet<LabelMap> = one.iter().map(|(labels, _)| self.key(labels)).collect();
+        if keys.len() < one.len() {
+            return Err(EvaluationError::Matching);
+        }
+        let mut found = Vec::new();
+        for (labels, value) in many {
+            let Some((met, other)) = one.iter().find(|(other, _)| self.key(other) == self.key(labels)) else {
+                continue;
+            };
+            let (left, right) = sides(*value, *other);
+            let Some(value) = self.apply_to_sample(left, left, right) else { continue };
+            let mut result = if taken.is_some() { labels.clone() } else { self.key(labels) };
+            for name in taken.into_iter().flatten() {
+                match met.get(name) {
+                    Some(value) => result.insert(name.clone(), value.clone()),
+                    None => result.remove(name),
+                };
+            }
+            found.push((result, value));
+        }
+        require_unique_labels(found)
+    }
+}

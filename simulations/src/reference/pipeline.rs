@@ -1,0 +1,301 @@
+//! Runs one record through the stages of a log pipeline.
+
+use millpond::query::ast::{
+    CompareOp, UnwrapConversion, Extraction, FilterOp, LabelSelection, LabelFilter, LabelFormat, LabelSource, LineFilter, LogExpr,
+    MatchOp, Matcher, FilterOperand, Stage, Unwrap,
+};
+
+use super::parsers::{Json, logfmt};
+use super::texts::{addresses, bytes, captures, duration, is_within, number, regex};
+use super::{Record, LabelMap, matches_label, matches_selector, template};
+
+const ERROR: &str = "__error__";
+/// The error label value for a failed `unwrap` conversion.
+const UNREADABLE_NUMBER: &str = "SampleExtractionErr";
+
+/// A record's state in the pipeline.
+pub(super) struct PipelineEntry<'a> {
+    record: &'a Record,
+    /// The current line.
+    pub(super) line: String,
+    /// Stream labels and structured metadata. An extracted label with one of these names gets the suffix `_extracted`.
+    stored: LabelMap,
+    /// The current labels, including empty ones.
+    labels: LabelMap,
+    /// Names of the labels that stages have extracted or set.
+    written: Vec<String>,
+}
+
+impl<'a> PipelineEntry<'a> {
+    /// Runs the query on a record. Returns `None` if the selector does not match or a stage filters it out.
+    pub(super) fn select(record: &'a Record, logs: &LogExpr) -> Option<Self> {
+        if !matches_selector(record, logs) {
+            return None;
+        }
+        let mut labels = record.labels.clone();
+        for (name, value) in &record.metadata {
+            let name = sanitize_label_name(name);
+            let taken = record.labels.contains_key(&name);
+            labels.insert(if taken { format!("{name}_extracted") } else { name }, value.clone());
+        }
+        let line = record.line.clone();
+        let mut entry = Self { record, line, stored: labels.clone(), labels, written: Vec::new() };
+        logs.stages.iter().all(|stage| entry.pass(stage)).then_some(entry)
+    }
+
+    /// Returns the non-empty labels.
+    pub(super) fn labels(&self) -> LabelMap {
+        self.labels.iter().filter(|(_, value)| !value.is_empty()).map(|(n, v)| (n.clone(), v.clone())).collect()
+    }
+
+    /// Returns true if the `__error__` label is set.
+    pub(super) fn has_error(&self) -> bool {
+        self.get(ERROR).is_some()
+    }
+
+    pub(super) fn lacks_number(&self) -> bool {
+        self.get(ERROR) == Some(UNREADABLE_NUMBER)
+    }
+
+    /// Returns true if the label exists, even with an empty value.
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.labels.contains_key(name)
+    }
+
+    /// Undocumented: an empty label counts as absent, as in Prometheus.
+    fn get(&self, name: &str) -> Option<&str> {
+        self.labels.get(name).map(String::as_str).filter(|value| !value.is_empty())
+    }
+
+    fn text(&self, name: &str) -> &str {
+        self.get(name).unwrap_or("")
+    }
+
+    /// Undocumented: if there are several errors, the last one wins.
+    fn fail(&mut self, error: &str) {
+        self.labels.insert(ERROR.to_owned(), error.to_owned());
+    }
+
+    fn write(&mut self, name: &str, value: String) {
+        self.written.push(name.to_owned());
+        self.labels.insert(name.to_owned(), value);
+    }
+
+    /// Adds a label found by a parser. The first value for a name wins, and stored labels are never overwritten.
+    fn extract(&mut self, name: &str, value: String) {
+        let mut name = sanitize_label_name(name);
+        if self.stored.contains_key(&name) {
+            name.push_str("_extracted");
+        }
+        if !name.is_empty() && !self.written.contains(&name) {
+            self.write(&name, value);
+        }
+    }
+
+    fn pass(&mut self, stage: &Stage) -> bool {
+        match stage {
+            Stage::Filter(filter) => return passes(filter, &self.line),
+            Stage::Labels(filter) => return self.passes(filter),
+            Stage::Json(fields) => self.json(fields),
+            Stage::Logfmt { strict, keep_empty, fields } => self.logfmt(*strict, *keep_empty, fields),
+            Stage::Pattern(pattern) => {
+                captures(pattern, &self.line.clone()).into_iter().for_each(|(name, value)| self.extract(&name, value));
+            }
+            Stage::Regexp(expression) => self.regexp(expression),
+            Stage::Unpack => self.unpack(),
+            Stage::LineFormat(text) => match self.render(text) {
+                Some(line) => self.line = line,
+                None => self.fail("TemplateFormatErr"),
+            },
+            Stage::LabelFormat(formats) => formats.iter().for_each(|format| self.format(format)),
+            Stage::Drop(choices) => self.labels.retain(|name, value| !choices.iter().any(|c| chosen(c, name, value))),
+            Stage::Keep(choices) => self.labels.retain(|name, value| {
+                [ERROR, "__error_details__"].contains(&name.as_str()) || choices.iter().any(|c| chosen(c, name, value))
+            }),
+            Stage::Decolorize => self.line = regex("\x1b\\[[0-9;]*[A-Za-z]").replace_all(&self.line, "").into_owned(),
+        }
+        true
+    }
+
+    fn json(&mut self, fields: &[Extraction]) {
+        let line = self.line.clone();
+        if fields.is_empty() {
+            return match Json::first(&line).filter(Json::is_object) {
+                None => self.fail("JSONParserErr"),
+                Some(json) => json.properties().into_iter().for_each(|(name, value)| self.extract(&name, value)),
+            };
+        }
+        // Undocumented: in truncated JSON, paths before the error are still found, and the first path that is not found is an error.
+        let Some(json) = Json::parse_prefix(&line).filter(|json| json.is_object() || json.is_list()) else {
+            return self.fail("JSONParserErr");
+        };
+        for Extraction { label, expression } in fields {
+            match json.at(expression) {
+                Some(value) => value.into_iter().for_each(|value| self.extract(label, value)),
+                None if json.is_complete() => {}
+                None => return self.fail("JSONParserErr"),
+            }
+        }
+    }
+
+    fn logfmt(&mut self, strict: bool, keep_empty: bool, fields: &[Extraction]) {
+        let (pairs, whole) = logfmt(&self.line, strict);
+        for (key, value) in pairs {
+            if fields.is_empty() && (keep_empty || !value.is_empty()) {
+                self.extract(&key, value.clone());
+            }
+            for field in fields.iter().filter(|field| field.expression == key || field.expression == sanitize_label_name(&key)) {
+                self.extract(&field.label, value.clone());
+            }
+        }
+        if !whole {
+            self.fail("LogfmtParserErr");
+        }
+    }
+
+    fn regexp(&mut self, expression: &str) {
+        let expression = regex(expression);
+        let line = self.line.clone();
+        let Some(found) = expression.captures(&line) else { return };
+        for name in expression.capture_names().flatten() {
+            if let Some(value) = found.name(name) {
+                self.extract(name, value.as_str().to_owned());
+            }
+        }
+    }
+
+    fn unpack(&mut self) {
+        let line = self.line.clone();
+        let Some(json) = Json::parse(&line).filter(Json::is_object) else { return self.fail("JSONParserErr") };
+        let texts = json.texts();
+        // Undocumented: a line without `_entry` is not a packed line, so no labels are extracted.
+        if texts.iter().all(|(name, _)| name != "_entry") {
+            return;
+        }
+        for (name, value) in texts {
+            if name == "_entry" {
+                self.line = value;
+            } else {
+                self.extract(&name, value);
+            }
+        }
+    }
+
+    fn render(&self, text: &str) -> Option<String> {
+        template::render(text, &self.line, self.record.timestamp, &self.labels)
+    }
+
+    fn format(&mut self, format: &LabelFormat) {
+        match &format.source {
+            LabelSource::Rename(from) => {
+                if let Some(value) = self.labels.remove(from) {
+                    self.write(&format.label, value);
+                }
+            }
+            LabelSource::Template(text) => match self.render(text) {
+                Some(value) => self.write(&format.label, value),
+                None => self.fail("TemplateFormatErr"),
+            },
+        }
+    }
+
+    /// Compares a label with a typed value. If the label cannot be converted, the record passes with an error.
+    fn compare<T: PartialOrd>(&mut self, name: &str, op: CompareOp, value: T, read: impl Fn(&str) -> Option<T>) -> bool {
+        // `__error__` can only be compared as a string.
+        let Some(text) = self.get(name).filter(|_| name != ERROR) else { return false };
+        match read(text) {
+            Some(found) => comparison_holds(op, found.partial_cmp(&value)),
+            None => {
+                // Undocumented: a label filter error does not replace an earlier error.
+                if !self.has_error() {
+                    self.fail("LabelFilterErr");
+                }
+                true
+            }
+        }
+    }
+
+    pub(super) fn passes(&mut self, filter: &LabelFilter) -> bool {
+        match filter {
+            // Undocumented: an empty regular expression matches everything, as in Loki.
+            LabelFilter::Text(Matcher { op: MatchOp::Matches, value, .. }) if value.is_empty() => true,
+            LabelFilter::Text(matcher) => matches_label(matcher, self.text(&matcher.name)),
+            LabelFilter::Number { name, op, value } => self.compare(name, *op, *value, number),
+            LabelFilter::Duration { name, op, value } => self.compare(name, *op, *value, duration),
+            LabelFilter::Bytes { name, op, value } => self.compare(name, *op, *value, bytes),
+            LabelFilter::Ip { name, negative, range } => {
+                // Undocumented: the address may appear anywhere in the value, and an absent label fails both `=` and `!=`.
+                self.has_error()
+                    || self.get(name).is_some_and(|text| {
+                        addresses(text).into_iter().any(|address| is_within(range, address)) != *negative
+                    })
+            }
+            LabelFilter::And(left, right) => self.passes(left) && self.passes(right),
+            LabelFilter::Or(left, right) => self.passes(left) || self.passes(right),
+        }
+    }
+
+    /// Returns the unwrapped value, and removes its label unless the grouping needs it (`keep_label`). Returns `None` if the label is absent or
+    /// a filter rejects the record.
+    ///
+    /// Undocumented: the filters after `unwrap` still see the label.
+    pub(super) fn unwrap(&mut self, unwrap: &Unwrap, keep_label: bool) -> Option<f64> {
+        let text = self.get(&unwrap.label)?.to_owned();
+        let value = match unwrap.convert {
+            UnwrapConversion::Number => number(&text),
+            UnwrapConversion::Duration | UnwrapConversion::DurationSeconds => duration(&text).map(|ns| ns as f64 / 1e9),
+            UnwrapConversion::Bytes => bytes(&text).map(|bytes| bytes as f64),
+        };
+        if value.is_none() {
+            self.fail(UNREADABLE_NUMBER);
+        }
+        let passes = unwrap.filters.iter().all(|filter| self.passes(filter));
+        if !keep_label {
+            self.labels.remove(&unwrap.label);
+        }
+        passes.then_some(value.unwrap_or(0.0))
+    }
+}
+
+/// Converts a name to a valid label name.
+fn sanitize_label_name(name: &str) -> String {
+    let fit = |character: char| if character.is_ascii_alphanumeric() { character } else { '_' };
+    let first = if name.starts_with(|character: char| character.is_ascii_digit()) { "_" } else { "" };
+    first.to_owned() + &name.chars().map(fit).collect::<String>()
+}
+
+fn chosen(choice: &LabelSelection, name: &str, value: &str) -> bool {
+    match choice {
+        LabelSelection::Name(chosen) => chosen == name,
+        LabelSelection::Where(matcher) => matcher.name == name && matches_label(matcher, value),
+    }
+}
+
+/// Evaluates a comparison. Only `!=` is true for NaN.
+pub(super) fn comparison_holds(op: CompareOp, order: Option<std::cmp::Ordering>) -> bool {
+    match op {
+        CompareOp::Equal => order.is_some_and(std::cmp::Ordering::is_eq),
+        CompareOp::NotEqual => order.is_none_or(std::cmp::Ordering::is_ne),
+        CompareOp::Greater => order.is_some_and(std::cmp::Ordering::is_gt),
+        CompareOp::GreaterEqual => order.is_some_and(std::cmp::Ordering::is_ge),
+        CompareOp::Less => order.is_some_and(std::cmp::Ordering::is_lt),
+        CompareOp::LessEqual => order.is_some_and(std::cmp::Ordering::is_le),
+    }
+}
+
+fn passes(filter: &LineFilter, line: &str) -> bool {
+    let found = filter.alternatives.iter().any(|needle| match (needle, filter.op) {
+        (FilterOperand::Ip(range), _) => addresses(line).into_iter().any(|address| is_within(range, address)),
+        (FilterOperand::Text(text), FilterOp::Contains | FilterOp::NotContains) => line.contains(text.as_str()),
+        (FilterOperand::Text(text), FilterOp::Matches | FilterOp::NotMatches) => regex(text).is_match(line),
+        // Undocumented: `<_>` matches at least one character, and the pattern is anchored at both ends.
+        (FilterOperand::Text(text), FilterOp::Pattern | FilterOp::NotPattern) => {
+            let literals: Vec<String> = text.split("<_>").map(::regex::escape).collect();
+            regex(&format!("(?s)^{}$", literals.join(".+"))).is_match(line)
+        }
+    });
+    match filter.op {
+        FilterOp::Contains | FilterOp::Matches | FilterOp::Pattern => found,
+        FilterOp::NotContains | FilterOp::NotMatches | FilterOp::NotPattern => !found,
+    }
+}

@@ -1,0 +1,151 @@
+//! Extracts samples from records and evaluates range aggregations over them.
+
+use std::collections::BTreeMap;
+
+use millpond::query::ast::{Grouping, MatchOp, RangeExpr, RangeOp};
+
+use super::pipeline::PipelineEntry;
+use super::{EvaluationError, Record, LabelMap};
+
+/// One record as input to a range aggregation.
+pub(super) struct Sample {
+    timestamp: i64,
+    position: (u32, u64),
+    series: LabelMap,
+    /// The unwrapped value, or 1 without `unwrap`.
+    value: f64,
+    bytes: f64,
+    failed: bool,
+}
+
+/// Returns a sample for every matching record, sorted by time. A pipeline error is ignored only if all grouping labels are present and the
+/// value was converted successfully.
+pub(super) fn samples(records: &[&Record], range: &RangeExpr, groups: Option<&Grouping>) -> Vec<Sample> {
+    let request = match groups {
+        _ if range.op == RangeOp::AbsentOverTime => Some(Vec::new()),
+        Some(Grouping::By(names)) => Some(names.clone()),
+        Some(Grouping::Without(_)) | None => None,
+    };
+    let sample = |record: &Record| {
+        let mut entry = PipelineEntry::select(record, &range.logs)?;
+        let value = match &range.unwrap {
+            Some(unwrap) => entry.unwrap(unwrap, request.as_ref().is_some_and(|names| names.contains(&unwrap.label)))?,
+            None => 1.0,
+        };
+        let has_grouping_labels = request.as_ref().is_some_and(|names| names.iter().all(|name| entry.has(name)));
+        let series = range.grouping.as_ref().map_or_else(|| entry.labels(), |by| grouped(by, &entry.labels()));
+        let (timestamp, position, bytes) = (record.timestamp, record.position, entry.line.len() as f64);
+        Some(Sample {
+            timestamp,
+            position,
+            series,
+            value,
+            bytes,
+            failed: entry.has_error() && (!has_grouping_labels || entry.lacks_number()),
+        })
+    };
+    let mut samples: Vec<Sample> = records.iter().copied().filter_map(sample).collect();
+    samples.sort_by_key(|sample| (sample.timestamp, sample.position));
+    samples
+}
+
+/// Returns the labels that identify a series' group.
+pub(super) fn grouped(grouping: &Grouping, labels: &LabelMap) -> LabelMap {
+    let mut labels = labels.clone();
+    match grouping {
+        Grouping::By(names) => labels.retain(|name, _| names.contains(name)),
+        Grouping::Without(names) => labels.retain(|name, _| !names.contains(name)),
+    }
+    labels
+}
+
+/// Evaluates a range aggregation at one point in time.
+pub(super) fn evaluate_range(range: &RangeExpr, samples: &[Sample], time: i64) -> Result<Vec<(LabelMap, f64)>, EvaluationError> {
+    let end = time - range.offset;
+    let window = (end - range.window, end);
+    let mut series: BTreeMap<LabelMap, Vec<&Sample>> = BTreeMap::new();
+    for sample in samples.iter().filter(|sample| sample.timestamp > window.0 && sample.timestamp <= window.1) {
+        if sample.failed {
+            return Err(EvaluationError::Pipeline);
+        }
+        series.entry(sample.series.clone()).or_default().push(sample);
+    }
+    if range.op == RangeOp::AbsentOverTime {
+        return Ok(if series.is_empty() { vec![(absent(range), 1.0)] } else { Vec::new() });
+    }
+    let value = |(labels, inside): (LabelMap, Vec<&Sample>)| Some((labels, value(range, &inside, window)?));
+    Ok(series.into_iter().filter_map(value).collect())
+}
+
+/// Returns the labels of an `absent_over_time` result. As in Prometheus, these are the `=` matchers whose name appears only once.
+fn absent(range: &RangeExpr) -> LabelMap {
+    let matchers = &range.logs.matchers;
+    let once = matchers.iter().filter(|one| matchers.iter().filter(|other| other.name == one.name).count() == 1);
+    let equal = once.filter(|matcher| matcher.op == MatchOp::Equal && !matcher.value.is_empty());
+    equal.map(|matcher| (matcher.name.clone(), matcher.value.clone())).collect()
+}
+
+/// Aggregates the samples of one series. `inside` must not be empty.
+fn value(range: &RangeExpr, inside: &[&Sample], window: (i64, i64)) -> Option<f64> {
+    let seconds = range.window as f64 / 1e9;
+    let values: Vec<f64> = inside.iter().map(|sample| sample.value).collect();
+    let (count, sum): (f64, f64) = (values.len() as f64, values.iter().sum());
+    let bytes: f64 = inside.iter().map(|sample| sample.bytes).sum();
+    let variance = || {
+        let mean = sum / count;
+        values.iter().map(|value| (value - mean) * (value - mean)).sum::<f64>() / count
+    };
+    Some(match range.op {
+        RangeOp::CountOverTime => count,
+        // Without `unwrap`, each record has the value 1.
+        RangeOp::Rate => sum / seconds,
+        RangeOp::RateCounter => counter(inside, window) / seconds,
+        RangeOp::BytesOverTime => bytes,
+        RangeOp::BytesRate => bytes / seconds,
+        RangeOp::SumOverTime => sum,
+        RangeOp::AvgOverTime => sum / count,
+        RangeOp::MinOverTime => values.iter().copied().fold(f64::NAN, f64::min),
+        RangeOp::MaxOverTime => values.iter().copied().fold(f64::NAN, f64::max),
+        RangeOp::FirstOverTime => values[0],
+        RangeOp::LastOverTime => values[values.len() - 1],
+        RangeOp::StddevOverTime => variance().sqrt(),
+        RangeOp::StdvarOverTime => variance(),
+        RangeOp::QuantileOverTime => quantile(range.parameter.expect("quantile_over_time has a parameter"), &values),
+        RangeOp::AbsentOverTime => return None,
+    })
+}
+
+/// Returns a quantile, interpolating linearly between the two nearest ranks.
+fn quantile(share: f64, values: &[f64]) -> f64 {
+    let mut sorted = values.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    if !(0.0..=1.0).contains(&share) {
+        return if share < 0.0 { f64::NEG_INFINITY } else { f64::INFINITY };
+    }
+    let rank = share * (sorted.len() - 1) as f64;
+    let (below, weight) = (rank.floor() as usize, rank - rank.floor());
+    let above = (below + 1).min(sorted.len() - 1);
+    sorted[below] * (1.0 - weight) + sorted[above] * weight
+}
+
+/// Returns a counter's increase over the window, like Prometheus's `rate`.
+///
+/// The increase is extrapolated to the window's edges, but only by half a sample interval if an edge is far from the nearest sample, and
+/// never below a counter value of zero. A decrease is a counter reset. A single sample gives zero.
+fn counter(inside: &[&Sample], (start, end): (i64, i64)) -> f64 {
+    let (first, last) = (inside[0], inside[inside.len() - 1]);
+    let seconds = |from: i64, to: i64| (to - from) as f64 / 1e9;
+    let sampled = seconds(first.timestamp, last.timestamp);
+    if sampled == 0.0 {
+        return 0.0;
+    }
+    let steps = inside.windows(2).map(|pair| (pair[0].value, pair[1].value));
+    let increase: f64 = steps.map(|(old, new)| if new < old { new } else { new - old }).sum();
+    let between = sampled / (inside.len() - 1) as f64;
+    let extrapolated = |distance: f64| if distance >= between * 1.1 { between / 2.0 } else { distance };
+    let mut before = extrapolated(seconds(start, first.timestamp));
+    if increase > 0.0 && first.value >= 0.0 {
+        before = before.min(sampled * (first.value / increase));
+    }
+    increase * (sampled + before + extrapolated(seconds(last.timestamp, end))) / sampled
+}

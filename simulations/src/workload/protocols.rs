@@ -1,0 +1,78 @@
+//! Encoding and transport for writers that use a protocol other than Loki's or the native one. Labels are sent as fields, and the node is
+//! told which fields to use as labels.
+
+use std::future::pending;
+
+use axum::http::{Method, StatusCode};
+use bytes::Bytes;
+use millpond::access::SINGLE_TENANT;
+use millpond::protocol::{Framing, DecodeOptions};
+use millpond_actors::listeners::relay::Relay;
+use millpond_actors::listeners::stream;
+use millpond_actors::testbed::encoders::{WireProtocol, SAMPLE_INDEX, SampleRecord};
+use tokio::io::join;
+
+use super::GeneratedRecord;
+use crate::client::{HttpResponse, call};
+use crate::reference::Record;
+use crate::node::Node;
+
+const LABELS: [&str; 5] = ["app", "client", "format", "stream", "tier"];
+
+/// Adds the labels and metadata that the protocol implies to an expected record.
+pub(super) fn add_protocol_fields(dialect: WireProtocol, record: &mut Record) {
+    let under =
+        [(WireProtocol::Elasticsearch, "index"), (WireProtocol::Forward, "tag")].into_iter().find(|(of, _)| *of == dialect);
+    record.labels.extend(under.map(|(_, name)| (name.to_owned(), SAMPLE_INDEX.to_owned())));
+    if dialect == WireProtocol::Syslog {
+        let message = [("facility", "user"), ("severity", "info")];
+        record.metadata.extend(message.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    }
+}
+
+pub(super) fn body(dialect: WireProtocol, made: &[GeneratedRecord]) -> Bytes {
+    let samples = made.iter().map(|GeneratedRecord { trace, record, .. }| {
+        let labels = LABELS.iter().map(|name| (*name, record.labels[*name].as_str()));
+        SampleRecord {
+            time: record.timestamp,
+            service: "sim",
+            text: &record.line,
+            fields: labels.chain(trace.map(|trace| ("trace", trace))).collect(),
+        }
+    });
+    dialect.encode(&samples.collect::<Vec<_>>())
+}
+
+/// Makes one attempt. A stream connection counts as acknowledged if the node closed it cleanly and, for Fluent, sent an ack.
+pub(super) async fn send(dialect: WireProtocol, node: &Node, body: Bytes) -> Option<HttpResponse> {
+    if let Some((path, media)) = dialect.route() {
+        let headers = [("content-type", media), ("x-millpond-labels", &LABELS.join(","))];
+        let mut answer = call(node, Method::POST, path, &headers, body).await?;
+        if answer.status.is_success() && memchr::memmem::find(&answer.body, b"timestamp").is_some() {
+            // These protocols report a rejected record inside a successful response.
+            answer.status = StatusCode::BAD_REQUEST;
+        }
+        // A failed gRPC call has an empty body.
+        return (dialect != WireProtocol::OtlpGrpc || !answer.body.is_empty()).then_some(answer);
+    }
+    let up = node.up()?;
+    let framing = if dialect == WireProtocol::Syslog { Framing::Syslog } else { Framing::Forward };
+    let preset = DecodeOptions { labels: LABELS.map(str::to_owned).into(), ..DecodeOptions::default() };
+    let (relay, mut acks) =
+        (Relay::new(up.http.ingest_handler().clone(), framing, SINGLE_TENANT, preset), Vec::new());
+    // A non-member blocks a syslog connection forever. Two such attempts must fit in the convergence timeout.
+    let serving = tokio::time::timeout(
+        millpond::limits::INGEST_DEADLINE,
+        stream::serve(&relay, join(&body[..], &mut acks), pending()),
+    );
+    tokio::select! {
+        biased;
+        () = up.incarnation.ended() => return None,
+        served = serving => served.ok()?.ok()?,
+    }
+    (framing == Framing::Syslog || !acks.is_empty()).then(|| HttpResponse {
+        status: StatusCode::OK,
+        end: None,
+        body: acks.into(),
+    })
+}

@@ -1,0 +1,186 @@
+//! Clients that open one tail after another, either unfiltered or with a random query.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use millpond::id::{Offset, ShardId};
+use millpond::query::ast::{Expr, LogExpr};
+use millpond::query::merge::ResultRecord;
+use millpond::query::parser;
+use millpond::storage::lossy::SeededRng;
+use millpond_actors::query::{QueryScope, TailRequest};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::{Workload, line};
+use crate::query_check::{self, QueryContext, RANGE};
+use crate::generator::SimRng;
+use crate::environment::EPOCH;
+use crate::history::Event;
+use crate::reference::{Row, apply_pipeline, row};
+use crate::node::Node;
+
+/// Maximum number of existing records that a tail returns when it opens.
+const TAIL_LIMIT: u32 = 5_000;
+
+/// A filtered tail.
+#[derive(Clone, Debug)]
+pub(super) struct FilteredTail {
+    call: Event,
+    logs: LogExpr,
+}
+
+/// A client that runs tails.
+pub(super) struct TailClient {
+    workload: Arc<Workload>,
+    rng: SeededRng,
+    /// The generator for random queries. `None` means unfiltered tails.
+    filter_rng: Option<SimRng>,
+    /// Whether the last tail ended before the client closed it.
+    was_cut: bool,
+}
+
+impl TailClient {
+    pub(super) fn new(workload: Arc<Workload>, rng: SeededRng, filter_rng: Option<SimRng>) -> Self {
+        Self { workload, rng, filter_rng, was_cut: false }
+    }
+
+    pub(super) async fn run(mut self) {
+        while !self.workload.is_ending() {
+            self.follow().await;
+            sleep(self.workload.pause(&mut self.rng)).await;
+        }
+    }
+
+    fn logs(&mut self) -> LogExpr {
+        let text = match &mut self.filter_rng {
+            Some(dice) => {
+                let now = self.workload.now();
+                let ground = QueryContext { knobs: &self.workload.knobs, from: EPOCH, to: now, anchor: now, offsets_known: false };
+                query_check::tail(dice, ground)
+            }
+            None => "{app=\"sim\"}".to_owned(),
+        };
+        match parser::parse(&text) {
+            Ok(Expr::Logs(logs)) => logs,
+            Ok(Expr::Metric(_)) | Err(_) => panic!("{text} is not a log query"),
+        }
+    }
+
+    async fn follow(&mut self) {
+        let node = self.workload.any_node(&mut self.rng);
+        let Some(up) = node.up() else { return };
+        let logs = self.logs();
+        let question = TailRequest {
+            scope: QueryScope { tenant: Some("fake".into()), ..QueryScope::default() },
+            logs: logs.clone(),
+            start: EPOCH - RANGE,
+            limit: TAIL_LIMIT,
+        };
+        let open_for = Duration::from_millis(500 + self.rng.below(15_000));
+        let deadline = Instant::now() + open_for;
+        let was_cut = std::mem::replace(&mut self.was_cut, false);
+        let following = async {
+            self.trace(&node, "is opening a tail");
+            let Ok(mut tail) = up.queries.tail(question).await else { return };
+            self.trace(&node, "opened a tail");
+            let Ok(Ok(first)) = timeout_at(deadline, tail.next()).await else { return };
+            if first.len() >= TAIL_LIMIT as usize {
+                return;
+            }
+            if was_cut {
+                self.workload.observed.saw("tail opened again");
+            }
+            let call = self.workload.history().open_tail(BTreeMap::new());
+            let followed = FilteredTail { call, logs };
+            if self.filter_rng.is_some() {
+                self.workload.filtered_tails().push(followed.clone());
+            }
+            let mut cursors = BTreeMap::new();
+            self.record_frame(&followed, first, &mut cursors, true);
+            let whole = loop {
+                match timeout_at(deadline, tail.next()).await {
+                    Ok(Ok(frame)) => self.record_frame(&followed, frame, &mut cursors, false),
+                    Ok(Err(_)) => break false,
+                    Err(_) => break true,
+                }
+                if self.workload.is_ending() {
+                    break true;
+                }
+            };
+            self.workload.history().close_tail(call, cursors);
+            let rare = match (whole, self.filter_rng.is_some()) {
+                (false, _) => "tail cut off",
+                (true, true) => "tail with stages closed",
+                (true, false) => "tail closed",
+            };
+            self.workload.observed.saw(rare);
+        };
+        self.was_cut = tokio::select! {
+            biased;
+            () = up.incarnation.ended() => {
+                self.workload.observed.saw("tail cut off");
+                true
+            }
+            () = following => false,
+        };
+        self.trace(&node, "closed the tail");
+    }
+
+    fn trace(&self, node: &Node, what: &str) {
+        self.workload.observed.trace.line(format_args!("n{} a client {what}", node.id));
+    }
+
+    fn record_frame(
+        &self,
+        followed: &FilteredTail,
+        mut frame: Vec<ResultRecord>,
+        cursors: &mut BTreeMap<ShardId, Offset>,
+        history: bool,
+    ) {
+        if history {
+            frame.sort_by_key(|record| (record.shard, record.offset));
+        }
+        for record in frame {
+            let (shard, offset) = (record.shard, record.offset);
+            let id = match &self.filter_rng {
+                Some(_) => self.workload.check_tail_record(&followed.logs, record),
+                None => self.workload.check_line(&record.line).map(|(id, _)| id),
+            };
+            if let Some(id) = id {
+                self.workload.history().record_tail_output(followed.call, shard, Offset(offset), id);
+                cursors.insert(shard, Offset(offset + 1));
+            }
+        }
+    }
+}
+
+impl Workload {
+    /// Checks a record from a filtered tail against the reference evaluator, and returns its id if it matches.
+    fn check_tail_record(&self, logs: &LogExpr, shown: ResultRecord) -> Option<u64> {
+        let (time, _, labels, line): Row = row(shown);
+        let id = line::unverified_id(&line);
+        let sent = id.and_then(|id| {
+            let book = self.sent_records();
+            let record = book.record(id)?;
+            Some((record.timestamp, apply_pipeline(record, logs)))
+        });
+        if sent == Some((time, Some((labels.clone(), line.clone())))) {
+            return id;
+        }
+        self.observed.violation(format_args!(
+            "tail: a tail of {} returned {labels:?} {line:?} at {time}, expected {sent:?}",
+            Expr::Logs(logs.clone())
+        ));
+        None
+    }
+
+    /// Records in the history which records match each filtered tail.
+    pub fn resolve_tail_filters(&self) {
+        let (book, followed) = (self.sent_records(), self.filtered_tails());
+        for FilteredTail { call, logs } in followed.iter() {
+            let wanted = book.records().filter(|record| apply_pipeline(record, logs).is_some());
+            self.history().set_tail_matches(*call, wanted.map(|record| record.position.1).collect());
+        }
+    }
+}

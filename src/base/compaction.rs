@@ -1,0 +1,220 @@
+//! The compaction policy: chooses which adjacent segments of a shard to combine. Larger segments compress better, keep streams together,
+//! and need fewer files.
+//!
+//! The leader evaluates this pure function, and the Raft log replicates its choice. There are two tiers: small segments are compacted once
+//! they add up to the lower target size, and later again to the upper one. Each byte is therefore written at most three times, once by its
+//! seal and twice by compaction. The large segments of a busy shard skip the first tier, which would gain little. A run of segments that
+//! can no longer grow is compacted even if it is below the target.
+//!
+//! Retention drops whole segments, so segments are combined only if their newest records are in the same time window. The window is a day,
+//! or less if the retention age is short. Likewise, the target sizes shrink if the retention size is small. Windows are aligned to fixed
+//! times, because one that started at its oldest segment would move with every compaction. Late records do not matter, since only the
+//! newest timestamp counts. Windows and targets are ignored only if a shard has far too many segments.
+
+use std::time::Duration;
+
+use crate::entry::SegmentMeta;
+use crate::id::Offset;
+use crate::limits;
+
+/// The thresholds for compaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CompactionThresholds {
+    /// The target of the first tier, in raw bytes.
+    pub first: u64,
+    /// The target of the second tier, in raw bytes. A segment of this size is not compacted further.
+    pub full: u64,
+    /// A shard with more segments than this is compacted even if the node is busy.
+    pub segments: usize,
+}
+
+impl Default for CompactionThresholds {
+    fn default() -> Self {
+        Self { first: limits::COMPACTED_BYTES.0, full: limits::COMPACTED_BYTES.1, segments: limits::SEGMENTS_PER_SHARD }
+    }
+}
+
+/// Decides which segments to compact.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CompactionPolicy {
+    sizes: CompactionThresholds,
+    /// The length of a time window, in nanoseconds.
+    window: i64,
+}
+
+impl CompactionPolicy {
+    /// Creates a policy for the given retention age and retention size per shard. `None` means unlimited.
+    #[must_use]
+    pub fn new(sizes: CompactionThresholds, age: Option<Duration>, shard_bytes: Option<u64>) -> Self {
+        let part = age.map_or(limits::COMPACTION_WINDOW, |age| age / limits::RETAINED_SEGMENTS_MIN);
+        let window = part.min(limits::COMPACTION_WINDOW).as_nanos().max(1);
+        let most = shard_bytes.map_or(u64::MAX, |bytes| bytes / u64::from(limits::RETAINED_SEGMENTS_MIN));
+        let sizes = CompactionThresholds { first: sizes.first.min(most), full: sizes.full.min(most), ..sizes };
+        Self { sizes, window: i64::try_from(window).expect("a window is at most a day") }
+    }
+
+    /// Returns the first and last offset of the segments to compact next. `segments` must be in offset order. If the node is `busy`,
+    /// compaction waits unless there are too many segments.
+    #[must_use]
+    pub fn next(&self, segments: &[SegmentMeta], busy: bool) -> Option<(Offset, Offset)> {
+        let many = segments.len() > self.sizes.segments;
+        if busy && !many {
+            return None;
+        }
+        let CompactionThresholds { first, full, .. } = self.sizes;
+        let due = self
+            .find_run(segments, full, full, true)
+            .or_else(|| self.find_run(segments, first / limits::COMPACTION_GROWTH_MIN + 1, first, false));
+        let run = due.or_else(|| if many { self.smallest_run(segments) } else { None })?;
+        Some((run.first()?.from, run.last()?.to))
+    }
+
+    /// Returns the oldest run of adjacent segments that are each smaller than `below` and together reach `size` or the limit on inputs.
+    /// With `ends`, a run that can no longer grow also qualifies.
+    fn find_run<'s>(&self, segments: &'s [SegmentMeta], below: u64, size: u64, ends: bool) -> Option<&'s [SegmentMeta]> {
+        let window = |segment: &SegmentMeta| segment.max_timestamp.div_euclid(self.window);
+        let neighbours =
+            |a: &SegmentMeta, b: &SegmentMeta| a.raw_bytes < below && b.raw_bytes < below && window(a) == window(b);
+        let newest = segments.last()?.to;
+        segments.chunk_by(neighbours).find_map(|run| {
+            let mut bytes = 0;
+            let reaches = run.iter().take(limits::COMPACTION_SEGMENTS_MAX).position(|segment| {
+                bytes += segment.raw_bytes;
+                bytes >= size
+            });
+            let ended = ends && run.last().is_some_and(|last| last.to < newest);
+            let full = run.len() >= limits::COMPACTION_SEGMENTS_MAX;
+            let count = match reaches {
+                Some(last) => last + 1,
+                None if ended || full => run.len().min(limits::COMPACTION_SEGMENTS_MAX),
+                None => 0,
+            };
+            (count > 1).then(|| &run[..count])
+        })
+    }
+
+    /// Returns the few adjacent segments with the smallest total size, unless even those are too large.
+    fn smallest_run<'s>(&self, segments: &'s [SegmentMeta]) -> Option<&'s [SegmentMeta]> {
+        let bytes = |run: &[SegmentMeta]| run.iter().map(|segment| segment.raw_bytes).sum::<u64>();
+        let least = segments.windows(limits::COMPACTION_SEGMENTS_MIN).min_by_key(|run| bytes(run))?;
+        (bytes(least) <= 2 * self.sizes.full).then_some(least)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const HOUR: i64 = 3_600_000_000_000;
+    const SIZES: CompactionThresholds = CompactionThresholds { first: 32, full: 128, segments: 100 };
+
+    fn policy() -> CompactionPolicy {
+        CompactionPolicy::new(SIZES, None, None)
+    }
+
+    /// Builds segments from pairs of raw size and hour of the newest record.
+    fn segments(of: &[(u64, i64)]) -> Vec<SegmentMeta> {
+        let meta = |(at, (raw_bytes, hour)): (u64, &(u64, i64))| SegmentMeta {
+            from: Offset(at * 10),
+            to: Offset(at * 10 + 9),
+            bytes: *raw_bytes,
+            hash: 0,
+            digest: 0,
+            min_timestamp: i64::MIN,
+            max_timestamp: hour * HOUR,
+            raw_bytes: *raw_bytes,
+        };
+        (0..).zip(of).map(meta).collect()
+    }
+
+    /// Returns the indexes of the first and last segment to compact.
+    fn next(policy: &CompactionPolicy, of: &[(u64, i64)], busy: bool) -> Option<(u64, u64)> {
+        policy.next(&segments(of), busy).map(|(from, to)| (from.0 / 10, to.0 / 10))
+    }
+
+    #[test]
+    fn adjacent_segments_are_compacted_once_they_reach_a_target_size() {
+        let policy = policy();
+        assert_eq!(next(&policy, &[(8, 1), (8, 1), (8, 2)], false), None);
+        assert_eq!(next(&policy, &[(8, 1), (8, 1), (8, 2), (8, 3), (8, 3)], false), Some((0, 3)));
+        assert_eq!(
+            next(&policy, &[(40, 1), (40, 1), (16, 2), (16, 3)], false),
+            None,
+            "large segments skip the first tier"
+        );
+        assert_eq!(
+            next(&policy, &[(40, 1), (40, 1), (8, 2), (40, 3)], false),
+            Some((0, 3)),
+            "the second tier has priority"
+        );
+        assert_eq!(next(&policy, &[(128, 1), (127, 1)], false), None);
+        assert_eq!(next(&policy, &[(8, 1), (8, 1), (8, 2), (8, 3), (8, 3)], true), None, "the node is busy");
+    }
+
+    #[test]
+    fn a_run_that_cannot_grow_is_compacted_below_the_target() {
+        let policy = policy();
+        assert_eq!(next(&policy, &[(8, 1), (8, 23), (8, 24)], false), Some((0, 1)), "the day is over");
+        assert_eq!(next(&policy, &[(200, 1), (8, 1), (8, 1), (200, 1)], false), Some((1, 2)));
+        assert_eq!(next(&policy, &[(16, 23), (8, 24)], false), None);
+    }
+
+    #[test]
+    fn a_short_retention_age_shortens_the_windows() {
+        let kept = |hours: u64| CompactionPolicy::new(SIZES, Some(Duration::from_secs(hours * 3_600)), None);
+        let of = [(70, 1), (70, 2), (70, 9)];
+        assert_eq!(next(&kept(999), &of, false), Some((0, 1)));
+        assert_eq!(next(&kept(80), &of, false), Some((0, 1)));
+        assert_eq!(next(&kept(8), &of, false), None);
+        assert_eq!(next(&CompactionPolicy::new(SIZES, Some(Duration::ZERO), None), &of, false), None);
+    }
+
+    #[test]
+    fn a_small_retention_size_keeps_segments_small() {
+        let of = [(50, 1), (50, 1), (50, 1)];
+        assert_eq!(next(&CompactionPolicy::new(SIZES, None, Some(800)), &of, false), Some((0, 1)));
+        assert_eq!(next(&CompactionPolicy::new(SIZES, None, Some(80)), &of, false), None);
+    }
+
+    #[test]
+    fn with_too_many_segments_the_smallest_are_compacted_even_when_busy() {
+        let policy = CompactionPolicy::new(CompactionThresholds { segments: 11, ..SIZES }, None, None);
+        let mut of: Vec<(u64, i64)> = (0..12).map(|day| (if day < 3 { 9 } else { 2 }, 24 * day)).collect();
+        assert_eq!(next(&policy, &of, true), Some((3, 2 + limits::COMPACTION_SEGMENTS_MIN as u64)));
+        of.pop();
+        assert_eq!(next(&policy, &of, false), None);
+        let large: Vec<(u64, i64)> = (0..12).map(|day| (200, 24 * day)).collect();
+        assert_eq!(next(&policy, &large, false), None, "the segments are already full size");
+    }
+
+    proptest! {
+        /// Holds for any sequence of head sizes and late records.
+        #[test]
+        fn no_record_is_compacted_more_than_twice_and_few_small_segments_remain(
+            heads in prop::collection::vec((1_u64..60, 0_i64..4), 1..200),
+        ) {
+            let policy = policy();
+            // For each segment: its size, its newest hour, and the most times that any of its records was compacted.
+            let mut held: Vec<(u64, i64, u32)> = Vec::new();
+            for (at, (bytes, late)) in (0..).zip(&heads) {
+                held.push((*bytes, at / 4 - late, 0));
+                let sizes = |held: &[(u64, i64, u32)]| held.iter().map(|s| (s.0, s.1)).collect::<Vec<_>>();
+                while let Some((from, to)) = next(&policy, &sizes(&held), false) {
+                    let run = usize::try_from(from).unwrap()..=usize::try_from(to).unwrap();
+                    let of = &held[run.clone()];
+                    let merged = (
+                        of.iter().map(|s| s.0).sum(),
+                        of.iter().map(|s| s.1).max().unwrap(),
+                        of.iter().map(|s| s.2).max().unwrap() + 1,
+                    );
+                    prop_assert!(merged.2 <= 2 && merged.0 < 2 * SIZES.full);
+                    held.splice(run, [merged]);
+                }
+            }
+            let small = held.iter().rev().take_while(|segment| segment.0 < SIZES.full).count();
+            prop_assert!(small <= 2 * 4 + 2 * 32, "{held:?}");
+        }
+    }
+}

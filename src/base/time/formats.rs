@@ -1,0 +1,673 @@
+//! Parses the timestamp formats of loggers, shells and servers, and fills in a missing year or time zone.
+//!
+//! ```text
+//!   2026-12-21T20:00:00.123456789+01:00   2026-12-21 20:00:00,123   2026/12/21 20:00:00   20261221T200000Z
+//!   21/Dec/2026:20:00:00 +0100            21-Dec-2026 20:00:00.123  21.12.2026 20:00:00   12/21/2026 8:00:00 PM
+//!   Mon, 21 Dec 2026 20:00:00 GMT         Mon Dec 21 20:00:00 CET 2026                    Dec 21 20:00:00
+//! ```
+//!
+//! A timestamp without a year is assumed to be within the last twelve months. One without a zone uses the configured zone. If that puts it
+//! in the future, the zone must be wrong and the timestamp is invalid.
+
+use super::zone::candidate_offsets;
+use super::{DAY, DateOrder, NANOS, ParsedTime, Zone, civil_from_seconds, days_since_epoch, to_nanos};
+use crate::limits::TIMESTAMP_AHEAD_MAX;
+
+/// The three-letter month abbreviations.
+pub const MONTHS: [&[u8; 3]; 12] =
+    [b"jan", b"feb", b"mar", b"apr", b"may", b"jun", b"jul", b"aug", b"sep", b"oct", b"nov", b"dec"];
+const WEEKDAYS: [&[u8; 3]; 7] = [b"mon", b"tue", b"wed", b"thu", b"fri", b"sat", b"sun"];
+
+/// The current time and default time zone, used to complete partial timestamps.
+#[derive(Clone, Debug)]
+pub struct TimeContext {
+    /// The current time, in nanoseconds since the Unix epoch.
+    pub now: i64,
+    /// The time zone for timestamps that have none.
+    pub zone: Zone,
+}
+
+impl TimeContext {
+    /// Creates a context with UTC as the default zone.
+    pub fn utc(now: i64) -> Self {
+        Self { now, zone: Zone::UTC }
+    }
+
+    /// Parses text that consists only of a timestamp. A number is taken as seconds, milliseconds, microseconds or nanoseconds, by its
+    /// magnitude.
+    pub fn parse(&self, text: &str) -> ParsedTime {
+        if let Some(parts) = rfc3339(text.as_bytes()) {
+            return parts.resolve(self);
+        }
+        let text = text.trim_ascii();
+        let text = text.strip_prefix("/Date(").and_then(|text| text.strip_suffix(")/")).unwrap_or(text);
+        if let Some(nanos) = parse_epoch(text) {
+            return ParsedTime::At(nanos);
+        }
+        let mut cursor = TimestampParser(text.as_bytes());
+        // Go appends its monotonic clock reading when it prints a time.
+        let parts = cursor.parts().filter(|_| cursor.0.is_empty() || cursor.0.starts_with(b" m="));
+        parts.map_or(ParsedTime::Invalid, |parts| parts.resolve(self))
+    }
+
+    /// Like [`TimeContext::parse`], but returns only an unambiguous timestamp.
+    pub fn parse_unambiguous(&self, text: &str) -> Option<i64> {
+        self.parse(text).nanos()
+    }
+
+    /// Parses a date and time at the start of `text`. Also returns their length in bytes.
+    pub fn parse_start(&self, text: &[u8]) -> Option<(ParsedTime, usize)> {
+        let mut cursor = TimestampParser(text);
+        let parts = cursor.parts()?;
+        let is_over = cursor.0.first().is_none_or(|next| !next.is_ascii_alphanumeric());
+        is_over.then(|| (parts.resolve(self), text.len() - cursor.0.len()))
+    }
+
+    /// Like [`TimeContext::parse_start`], but returns only an unambiguous timestamp.
+    pub fn parse_start_unambiguous(&self, text: &[u8]) -> Option<(i64, usize)> {
+        self.parse_start(text).and_then(|(time, length)| Some((time.nanos()?, length)))
+    }
+
+    /// Returns true if a timestamp is further in the future than the allowed clock skew.
+    pub fn is_ahead(&self, nanos: i64) -> bool {
+        nanos > self.now.saturating_add(i64::try_from(TIMESTAMP_AHEAD_MAX.as_nanos()).unwrap_or(i64::MAX))
+    }
+}
+
+/// Parses up to 18 decimal digits.
+fn decimal(digits: &[u8]) -> Option<i64> {
+    digits.iter().try_fold(0, |number, digit| digit.is_ascii_digit().then(|| number * 10 + i64::from(digit - b'0')))
+}
+
+/// Converts the digits of a fractional second to nanoseconds.
+fn nanos_of(fraction: &[u8]) -> Option<i64> {
+    const SCALE: [i64; 10] = [0, 100_000_000, 10_000_000, 1_000_000, 100_000, 10_000, 1_000, 100, 10, 1];
+    let (counted, finer) = fraction.split_at(fraction.len().min(9));
+    finer.iter().all(u8::is_ascii_digit).then_some(decimal(counted)? * SCALE[counted.len()])
+}
+
+/// A fast path for the most common format: `2026-12-21T20:00:00.123Z`, or the same with an offset.
+fn rfc3339(text: &[u8]) -> Option<TimestampParts> {
+    let (prefix, rest) =
+        text.split_first_chunk::<19>().filter(|(prefix, _)| [4, 7, 10, 13, 16].map(|at| prefix[at]) == *b"--T::")?;
+    let (fraction, offset) = match *rest {
+        [ref fraction @ .., b'Z'] => (fraction, 0),
+        [ref fraction @ .., sign @ (b'+' | b'-'), h1, h0, b':', m1, m0] => {
+            let (hours, minutes) = (
+                decimal(&[h1, h0]).filter(|hours| *hours <= 23)?,
+                decimal(&[m1, m0]).filter(|minutes| *minutes <= 59)?,
+            );
+            (fraction, if sign == b'+' { 1 } else { -1 } * (hours * 3_600 + minutes * 60))
+        }
+        _ => return None,
+    };
+    let nanos = match fraction {
+        [] => 0,
+        [b'.', digits @ ..] if !digits.is_empty() => nanos_of(digits)?,
+        _ => return None,
+    };
+    let two = |at: usize, most: i64| decimal(&prefix[at..at + 2]).filter(|number| *number <= most);
+    let seconds = two(11, 23)? * 3_600 + two(14, 59)? * 60 + two(17, 60)?;
+    Some(TimestampParts {
+        year: Some(decimal(&prefix[..4])?),
+        month: two(5, 12)?,
+        day: two(8, 31)?,
+        seconds,
+        nanos,
+        zone: ZoneSpec::Offset(offset),
+        ..TimestampParts::default()
+    })
+}
+
+/// Parses a Unix time in seconds, milliseconds, microseconds or nanoseconds, choosing the unit that puts it closest to this century.
+pub fn parse_epoch(text: &str) -> Option<i64> {
+    let (whole, rest) = text.split_at(text.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b'-').count());
+    let nanos = if rest.is_empty() { 0 } else { nanos_of(rest.strip_prefix('.')?.as_bytes())? };
+    let whole: i64 = whole.parse().ok()?;
+    let (unit, part) = match whole.unsigned_abs() {
+        0..100_000_000_000 => (NANOS, nanos),
+        100_000_000_000..100_000_000_000_000 => (1_000_000, nanos / 1_000),
+        100_000_000_000_000..100_000_000_000_000_000 => (1_000, nanos / 1_000_000),
+        _ => (1, 0),
+    };
+    whole.checked_mul(unit)?.checked_add(if text.starts_with('-') { -part } else { part })
+}
+
+/// The components of a timestamp, before defaults are applied.
+#[derive(Clone, Copy, Debug, Default)]
+struct TimestampParts {
+    year: Option<i64>,
+    month: i64,
+    day: i64,
+    /// Seconds since midnight.
+    seconds: i64,
+    nanos: i64,
+    zone: ZoneSpec,
+    /// Whether the day/month order is unknown, so `day` and `month` are just the first and second number.
+    is_unordered: bool,
+    is_twelve_hour: bool,
+}
+
+/// The time zone given in a timestamp.
+#[derive(Clone, Copy, Debug, Default)]
+enum ZoneSpec {
+    #[default]
+    Absent,
+    /// Seconds east of UTC.
+    Offset(i64),
+    /// An abbreviation, with the offsets it can mean.
+    Name(&'static [i64]),
+}
+
+impl TimestampParts {
+    fn resolve(self, time_context: &TimeContext) -> ParsedTime {
+        let usable = |nanos: &i64| !matches!(self.zone, ZoneSpec::Absent) || !time_context.is_ahead(*nanos);
+        let as_written = self.nanos(time_context);
+        if !self.is_unordered || self.day == self.month {
+            return as_written.filter(usable).map_or(ParsedTime::Invalid, ParsedTime::At);
+        }
+        match (as_written, Self { day: self.month, month: self.day, ..self }.nanos(time_context)) {
+            (Some(day_first), Some(month_first)) => {
+                ParsedTime::Ambiguous { day_first, month_first, is_twelve_hour: self.is_twelve_hour }
+            }
+            (Some(nanos), None) if usable(&nanos) => ParsedTime::Ordered(nanos, DateOrder::DayFirst),
+            (None, Some(nanos)) if usable(&nanos) => ParsedTime::Ordered(nanos, DateOrder::MonthFirst),
+            _ => ParsedTime::Invalid,
+        }
+    }
+
+    fn nanos(&self, time_context: &TimeContext) -> Option<i64> {
+        let year = self.year.unwrap_or_else(|| {
+            // Allow one day ahead, for time zones further east.
+            let latest = time_context.now.div_euclid(NANOS) + DAY;
+            let this = year_of(latest);
+            if self.wall(this).is_some_and(|wall| wall <= latest) { this } else { this - 1 }
+        });
+        let wall = self.wall(year)?;
+        let offset = match self.zone {
+            ZoneSpec::Absent => time_context.zone.offset(wall),
+            ZoneSpec::Offset(seconds) => seconds,
+            ZoneSpec::Name(meanings) => time_context.zone.choose(meanings, wall),
+        };
+        to_nanos(wall - offset, self.nanos)
+    }
+
+    /// Returns the local wall-clock time in `year`, as seconds since 1970, or `None` if the date does not exist.
+    fn wall(&self, year: i64) -> Option<i64> {
+        Some(days_since_epoch(year, self.month, self.day)? * DAY + self.seconds)
+    }
+}
+
+fn year_of(seconds: i64) -> i64 {
+    civil_from_seconds(seconds).0
+}
+
+/// The unparsed rest of the input.
+struct TimestampParser<'a>(&'a [u8]);
+
+impl<'a> TimestampParser<'a> {
+    fn eat(&mut self, byte: u8) -> Option<()> {
+        self.0 = self.0.strip_prefix(&[byte])?;
+        Some(())
+    }
+
+    fn skip(&mut self, byte: u8) {
+        while self.eat(byte).is_some() {}
+    }
+
+    /// Consumes up to `most` digits. Returns their value and count.
+    fn number(&mut self, most: usize) -> Option<(i64, usize)> {
+        let length = self.0.iter().take(most).take_while(|byte| byte.is_ascii_digit()).count();
+        let (digits, rest) = self.0.split_at(length);
+        self.0 = rest;
+        let number = digits.iter().fold(0, |number, digit| number * 10 + i64::from(digit - b'0'));
+        (length > 0).then_some((number, length))
+    }
+
+    fn word(&mut self) -> &'a [u8] {
+        let length = self.0.iter().take_while(|byte| byte.is_ascii_alphabetic()).count();
+        let (word, rest) = self.0.split_at(length);
+        self.0 = rest;
+        word
+    }
+
+    /// Consumes an abbreviated or full name and returns its index in `names`.
+    fn one_of(&mut self, names: &[&[u8; 3]]) -> Option<i64> {
+        let before = self.0;
+        let word = self.word();
+        let at = names.iter().position(|name| word.len() >= 3 && word[..3].eq_ignore_ascii_case(*name));
+        // Reject words such as "Decoding" and "Sundry" that merely start like a month or weekday.
+        let found = at.filter(|_| word.len() == 3 || is_full_name(word));
+        if found.is_none() {
+            self.0 = before;
+        }
+        found.and_then(|at| i64::try_from(at).ok())
+    }
+
+    fn parts(&mut self) -> Option<TimestampParts> {
+        let first = self.0.first()?;
+        if first.is_ascii_digit() { self.starting_with_number() } else { self.starting_with_name() }
+    }
+
+    /// Parses a timestamp that starts with a number.
+    fn starting_with_number(&mut self) -> Option<TimestampParts> {
+        let (first, digits) = self.number(8)?;
+        match digits {
+            8 => {
+                let (year, month, day) = (first / 10_000, first / 100 % 100, first % 100);
+                self.eat(b'T').or_else(|| self.eat(b' ')).or_else(|| self.eat(b'-'))?;
+                self.clock(TimestampParts { year: Some(year), month, day, ..TimestampParts::default() })
+            }
+            4 => self.year_first(first),
+            1 | 2 => self.day_or_month_first(first),
+            _ => None,
+        }
+    }
+
+    fn year_first(&mut self, year: i64) -> Option<TimestampParts> {
+        let separator = *self.0.first().filter(|byte| b"-/. ".contains(byte))?;
+        self.eat(separator)?;
+        let month = match self.one_of(&MONTHS) {
+            Some(month) => month + 1,
+            None => self.number(2).filter(|_| separator != b' ')?.0,
+        };
+        self.eat(separator)?;
+        self.skip(b' ');
+        let (day, _) = self.number(2)?;
+        self.0 = match self.0 {
+            [b' ', b'-', b' ', rest @ ..] | [b'T' | b't' | b' ' | b'_' | b'\t', rest @ ..] => rest,
+            _ => return None,
+        };
+        self.clock(TimestampParts { year: Some(year), month, day, ..TimestampParts::default() })
+    }
+
+    fn day_or_month_first(&mut self, first: i64) -> Option<TimestampParts> {
+        let separator = *self.0.first().filter(|byte| b"-/. ".contains(byte))?;
+        self.eat(separator)?;
+        if let Some(month) = self.one_of(&MONTHS) {
+            self.eat(separator)?;
+            let (year, 4) = self.number(4)? else { return None };
+            self.eat(b':').or_else(|| self.eat(b' '))?;
+            return self.clock(TimestampParts { year: Some(year), month: month + 1, day: first, ..TimestampParts::default() });
+        }
+        let (second, _) = self.number(2)?;
+        self.eat(separator)?;
+        let year = match self.number(4)? {
+            (year, 4) => year,
+            // `26/12/20` has three interpretations. The year 0 makes it invalid, so that it is reported.
+            (_, 2) if separator == b'/' => 0,
+            _ => return None,
+        };
+        self.skip(b',');
+        self.eat(b' ')?;
+        // With dots the day comes first, unless that is impossible.
+        let is_unordered = separator != b'.' || second > 12;
+        self.clock(TimestampParts { year: Some(year), day: first, month: second, is_unordered, ..TimestampParts::default() })
+    }
+
+    /// Parses a timestamp that starts with a weekday or month name.
+    fn starting_with_name(&mut self) -> Option<TimestampParts> {
+        if self.one_of(&WEEKDAYS).is_some() {
+            self.skip(b',');
+            self.skip(b' ');
+            if self.0.first()?.is_ascii_digit() {
+                return self.starting_with_number();
+            }
+        }
+        let month = self.one_of(&MONTHS)? + 1;
+        self.skip(b' ');
+        let (day, _) = self.number(2)?;
+        self.skip(b',');
+        self.skip(b' ');
+        let date = TimestampParts { month, day, ..TimestampParts::default() };
+        let before = self.0;
+        if let Some((year, 4)) = self.number(4) {
+            self.skip(b',');
+            self.eat(b' ')?;
+            return self.clock(TimestampParts { year: Some(year), ..date });
+        }
+        self.0 = before;
+        let read = self.clock(date)?;
+        let before = self.0;
+        self.skip(b' ');
+        match self.number(5) {
+            Some((year, 4)) if self.0.first().is_none_or(|next| !b":.".contains(next)) => {
+                Some(TimestampParts { year: Some(year), ..read })
+            }
+            _ => {
+                self.0 = before;
+                Some(read)
+            }
+        }
+    }
+
+    /// Parses the time of day and the time zone.
+    fn clock(&mut self, date: TimestampParts) -> Option<TimestampParts> {
+        let (mut hour, minute, second) = match self.number(6)? {
+            (compact, 6) => (compact / 10_000, compact / 100 % 100, compact % 100),
+            (hour, 1 | 2) => {
+                self.eat(b':')?;
+                let (minute, 2) = self.number(2)? else { return None };
+                let second = if self.eat(b':').is_some() { self.number(2)?.0 } else { 0 };
+                (hour, minute, second)
+            }
+            _ => return None,
+        };
+        let nanos = self.fraction();
+        let half = self.meridiem();
+        if let Some(is_afternoon) = half {
+            if !(1..=12).contains(&hour) {
+                return None;
+            }
+            hour = hour % 12 + if is_afternoon { 12 } else { 0 };
+        }
+        if hour > 23 || minute > 59 || second > 60 {
+            return None;
+        }
+        let seconds = hour * 3_600 + minute * 60 + second;
+        Some(TimestampParts {
+            seconds,
+            nanos,
+            zone: self.zone(&TimestampParts { seconds, ..date }),
+            is_twelve_hour: half.is_some(),
+            ..date
+        })
+    }
+
+    /// Parses a fractional second after a period, a comma or, if it has three digits, a colon.
+    fn fraction(&mut self) -> i64 {
+        let length = self.0.iter().skip(1).take_while(|byte| byte.is_ascii_digit()).count();
+        let is_one = match self.0.first() {
+            Some(b'.' | b',') => length > 0,
+            Some(b':') => length == 3,
+            _ => false,
+        };
+        if !is_one {
+            return 0;
+        }
+        let digits = &self.0[1..=length];
+        self.0 = &self.0[length + 1..];
+        nanos_of(digits).unwrap_or(0)
+    }
+
+    /// Parses AM or PM. Returns true for PM.
+    fn meridiem(&mut self) -> Option<bool> {
+        let before = self.0;
+        // Java and .NET write a narrow no-break space here since Unicode CLDR 42.
+        self.0 = self.0.strip_prefix("\u{202f}".as_bytes()).unwrap_or(self.0);
+        self.skip(b' ');
+        let half = match self.word() {
+            word if word.eq_ignore_ascii_case(b"am") => Some(false),
+            word if word.eq_ignore_ascii_case(b"pm") => Some(true),
+            _ => None,
+        };
+        if half.is_none() {
+            self.0 = before;
+        }
+        half
+    }
+
+    /// Parses a zone abbreviation, an offset, both, or a name such as `Europe/Berlin`.
+    fn zone(&mut self, time: &TimestampParts) -> ZoneSpec {
+        let before = self.0;
+        let is_apart = self.eat(b' ').is_some();
+        let name = self.word();
+        if let Some(offset) = self.region(name, time) {
+            return ZoneSpec::Offset(offset);
+        }
+        let named = candidate_offsets(name);
+        if !name.is_empty() && named.is_none() {
+            self.0 = before;
+            return ZoneSpec::Absent;
+        }
+        let after = self.0;
+        let Some(offset) = self.offset(is_apart, named.is_some()) else {
+            self.0 = if named.is_some() { after } else { before };
+            return named.map_or(ZoneSpec::Absent, ZoneSpec::Name);
+        };
+        self.skip_zone_name();
+        ZoneSpec::Offset(named.map_or(0, |meanings| meanings[0]) + offset)
+    }
+
+    /// Parses the rest of an IANA zone name whose `area` was just consumed, and returns its offset at `time`.
+    fn region(&mut self, area: &[u8], time: &TimestampParts) -> Option<i64> {
+        const AREAS: [&[u8]; 8] =
+            [b"Africa", b"America", b"Asia", b"Atlantic", b"Australia", b"Europe", b"Indian", b"Pacific"];
+        (self.0.starts_with(b"/") && AREAS.contains(&area)).then_some(())?;
+        let length =
+            self.0.iter().take(64).take_while(|byte| byte.is_ascii_alphabetic() || b"/_-".contains(byte)).count();
+        let zone: Zone = std::str::from_utf8(&[area, &self.0[..length]].concat()).ok()?.parse().ok()?;
+        let offset = zone.offset(time.wall(time.year?)?);
+        self.0 = &self.0[length..];
+        Some(offset)
+    }
+
+    /// Parses `+01:00`, `+0100` or `+01`. After an abbreviation, also accepts `+1`.
+    fn offset(&mut self, is_apart: bool, is_named: bool) -> Option<i64> {
+        let sign = match self.0.first()? {
+            b'+' => 1,
+            b'-' => -1,
+            _ => return None,
+        };
+        self.0 = &self.0[1..];
+        let (hours, minutes) = match self.number(4)? {
+            (both, 4) => (both / 100, both % 100),
+            (hours, 2) if self.eat(b':').is_some() => (hours, self.number(2).filter(|(_, digits)| *digits == 2)?.0),
+            (hours, 1) if is_named => (hours, 0),
+            (hours, 2) if is_named || !is_apart || self.ends_bare_offset(hours) => (hours, 0),
+            _ => return None,
+        };
+        (hours <= 23 && minutes <= 59).then_some(sign * (hours * 3_600 + minutes * 60))
+    }
+
+    /// Distinguishes the offset in `20:00:00 -03 [77] LOG:` from the number in `20:00:00 -12 degrees`.
+    fn ends_bare_offset(&self, hours: i64) -> bool {
+        match self.0 {
+            [b' ', next, ..] if next.is_ascii_lowercase() => hours < 10,
+            [] | [b' ' | b'\t' | b',' | b']' | b'"' | b'|', ..] => hours <= 14,
+            _ => false,
+        }
+    }
+
+    /// Skips a zone name that follows an offset, such as ` CET` or ` (Central European Standard Time)`.
+    fn skip_zone_name(&mut self) {
+        if let Some(rest) = self.0.strip_prefix(b" (") {
+            if let Some(end) = rest.iter().position(|byte| *byte == b')') {
+                self.0 = &rest[end + 1..];
+            }
+            return;
+        }
+        let before = self.0;
+        let is_name = self.eat(b' ').is_some() && self.peek_word().len() > 1 && candidate_offsets(self.peek_word()).is_some();
+        if is_name {
+            self.word();
+        } else {
+            self.0 = before;
+        }
+    }
+
+    fn peek_word(&self) -> &'a [u8] {
+        TimestampParser(self.0).word()
+    }
+}
+
+fn is_full_name(word: &[u8]) -> bool {
+    const NAMES: [&[u8]; 19] = [
+        b"january",
+        b"february",
+        b"march",
+        b"april",
+        b"june",
+        b"july",
+        b"august",
+        b"september",
+        b"sept",
+        b"october",
+        b"november",
+        b"december",
+        b"monday",
+        b"tuesday",
+        b"wednesday",
+        b"thursday",
+        b"friday",
+        b"saturday",
+        b"sunday",
+    ];
+    NAMES.iter().any(|name| word.eq_ignore_ascii_case(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// 2026-12-21T20:00:00Z.
+    const AT: i64 = 1_797_883_200 * NANOS;
+    const MILLI: i64 = 1_000_000;
+
+    fn time_context() -> TimeContext {
+        TimeContext::utc(AT + 3_600 * NANOS)
+    }
+
+    fn zone(posix: &str) -> Zone {
+        jiff::tz::TimeZone::posix(posix).unwrap().into()
+    }
+
+    #[test]
+    fn an_ambiguous_abbreviation_follows_the_configured_zone() {
+        let read = |posix, text| TimeContext { now: AT, zone: zone(posix) }.parse_unambiguous(text);
+        assert_eq!(read("CST-8", "2026-12-22 04:00:00 CST"), Some(AT));
+        assert_eq!(read("CET-1", "2026-12-21 14:00:00 CST"), Some(AT));
+        assert_eq!(read("IST-2", "2026-12-21 22:00:00 IST"), Some(AT));
+        assert_eq!(read("CST-8", "2026-12-21 21:00:00 CET"), Some(AT));
+    }
+
+    #[test]
+    fn date_with_slashes_yields_every_valid_interpretation() {
+        let (day_first, month_first) = (AT - 20 * DAY * NANOS, AT - 343 * DAY * NANOS);
+        let both = ParsedTime::Ambiguous { day_first, month_first, is_twelve_hour: true };
+        assert_eq!(time_context().parse("01/12/2026 8:00:00 PM"), both);
+        assert_eq!(time_context().parse("21/12/2026 8:00:00 PM"), ParsedTime::Ordered(AT, DateOrder::DayFirst));
+        assert_eq!(time_context().parse("12-21-2026 20:00:00"), ParsedTime::Ordered(AT, DateOrder::MonthFirst));
+        assert_eq!(time_context().parse_start(b"26/12/20 10:00:00 INFO"), Some((ParsedTime::Invalid, 17)));
+        assert_eq!(time_context().parse("12/12/2026 20:00:00"), ParsedTime::At(AT - 9 * DAY * NANOS));
+    }
+
+    #[test]
+    fn common_logger_formats_are_parsed() {
+        for (text, want) in [
+            ("2026-12-21T20:00:00Z", AT),
+            ("2026-12-21T21:00:00.123456789+01:00", AT + 123_456_789),
+            ("2026-12-21 20:00:00,123", AT + 123 * MILLI), // Python, log4j
+            ("2026-12-21T21:00:00.123+0100", AT + 123 * MILLI), // zap, logback
+            ("2026-12-21 20:00:00 +0000 UTC m=+0.000012", AT), // Go's String
+            ("2026/12/21 20:00:00", AT),                   // Go's log, nginx's errors
+            ("2026-12-21T20:00:00.1234567Z", AT + 123_456_700), // .NET
+            ("/Date(1797883200123)/", AT + 123 * MILLI),   // .NET's old JSON
+            ("2026-12-21 17:00:00.000 -03", AT),           // PostgreSQL
+            ("2026-12-22 03:00:00 +07", AT),
+            ("2026-12-22 04:00:00 GMT+8", AT),
+            ("21-Dec-2026 21:00:00 Europe/Berlin", AT), // PHP
+            ("2026 Dec 21 20:00:00 UTC", AT),           // NX-OS
+            ("2026-12-21\t20:00:00", AT),               // CloudFront
+            ("2026/12/21 - 20:00:00", AT),              // Gin
+            ("Dec 21, 2026, 8:00:00\u{202f}PM", AT),
+            ("12/21/2026 8:00:00 PM", AT),                     // .NET in the United States
+            ("21/Dec/2026:21:00:00 +0100", AT),                // nginx, Apache
+            ("Mon Dec 21 20:00:00.000123 2026", AT + 123_000), // Apache's errors
+            ("21-Dec-2026 20:00:00.123", AT + 123 * MILLI),    // Tomcat
+            ("Dec 21, 2026 8:00:00 PM", AT),                   // java.util.logging
+            ("Mon Dec 21 2026 21:00:00 GMT+0100 (Central European Standard Time)", AT), // JavaScript
+            ("Mon, 21 Dec 2026 20:00:00 GMT", AT),             // HTTP
+            ("Mon Dec 21 21:00:00 CET 2026", AT),              // date
+            ("21 Dec 2026 20:00:00.123", AT + 123 * MILLI),    // Redis
+            ("21.12.2026 20:00:00", AT),
+            ("20261221T200000Z", AT),
+            ("20261221 20:00:00.123", AT + 123 * MILLI),
+            ("2026-12-21 15:00:00.123 EST", AT + 123 * MILLI), // PostgreSQL
+            ("2026-12-21T20:00Z", AT),
+            ("Dec 21 20:00:00", AT),
+            ("Dec  1 20:00:00", AT - 20 * DAY * NANOS),
+            ("1797883200", AT),
+            ("1797883200.5", AT + NANOS / 2),
+            ("1797883200123", AT + 123 * MILLI),
+            ("1797883200123.5", AT + 123_500_000),
+            ("1797883200123456", AT + 123_456_000),
+            ("1797883200123456789", AT + 123_456_789),
+        ] {
+            assert_eq!(time_context().parse_unambiguous(text), Some(want), "{text}");
+        }
+    }
+
+    #[test]
+    fn ambiguous_or_invalid_timestamps_are_not_parsed() {
+        for text in [
+            "01/02/2026 10:00:00",
+            "2026-12-21 20:00:00 XYZ",
+            "2026-12-21",
+            "20:00:00",
+            "yesterday",
+            "",
+            "-",
+            "1.2.3.4",
+            "2026-13-21 20:00:00",
+            "2026-12-21 25:00:00",
+            "13:00:00 PM",
+            "Decoding 21 20:00:00",
+        ] {
+            assert_eq!(time_context().parse_unambiguous(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn timestamp_without_a_year_is_within_the_last_twelve_months() {
+        let of = |now, text| TimeContext::utc(now).parse_unambiguous(text);
+        let new_year = (1_797_883_200 + 11 * DAY) * NANOS;
+        assert_eq!(of(new_year, "Dec 21 20:00:00"), Some(AT));
+        assert_eq!(of(AT, "Dec 22 19:59:59"), None, "further ahead than the allowed clock skew");
+        assert_eq!(of(AT, "Dec 23 20:00:00"), Some(AT - 363 * DAY * NANOS));
+    }
+
+    #[test]
+    fn timestamp_without_a_zone_is_local_and_never_in_the_future() {
+        let berlin = TimeContext { now: AT, zone: zone("CET-1") };
+        assert_eq!(berlin.parse_unambiguous("2026-12-21 21:00:00"), Some(AT));
+        assert_eq!(berlin.parse_unambiguous("2026-12-21 20:00:00Z"), Some(AT));
+        assert_eq!(TimeContext::utc(AT).parse_unambiguous("2026-12-21 21:00:00"), None);
+    }
+
+    #[test]
+    fn leading_timestamp_ends_where_the_message_begins() {
+        for (line, length) in [
+            ("2026-12-21 20:00:00,123 - app - ERROR - x", 23),
+            ("2026-12-21 20:00:00 -1 left", 19),
+            ("2026-12-21 20:00:00 -12 degrees", 19),
+            ("2026-12-21 17:00:00 -03 [77] LOG:", 23),
+            ("2026-12-21T20:00:00Z stdout F x", 20),
+            ("Dec 21 20:00:00 web-1 sshd[900]: hello", 15),
+            ("Dec 21 20:00:00 2001:db8::1 sshd", 15),
+            ("2026-12-21 20:00:00 UTC [12] LOG: x", 23),
+            ("2026/12/21 20:00:00 [error] 7#7: x", 19),
+        ] {
+            assert_eq!(time_context().parse_start_unambiguous(line.as_bytes()).map(|(_, length)| length), Some(length), "{line}");
+        }
+        assert_eq!(time_context().parse_start_unambiguous(b"2026-12-21 20:00:00abc"), None);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(512))]
+
+        #[test]
+        fn arbitrary_text_never_panics(text in "(?s)[0-9A-Za-z+:/., ()-]{0,40}", now: i64) {
+            let _ = TimeContext::utc(now).parse_unambiguous(&text);
+            let _ = TimeContext::utc(now).parse_start_unambiguous(text.as_bytes());
+        }
+
+        #[test]
+        fn year_of_returns_the_year_that_contains_the_day(days in -200_000_i64..200_000) {
+            let year = year_of(days * DAY);
+            prop_assert!(days_since_epoch(year, 1, 1).unwrap() <= days && days < days_since_epoch(year + 1, 1, 1).unwrap());
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Maps each row to its group, for data that is stored grouped by line template or by field schema.
+//!
+//! The column holds the low byte of each row's group number. If there are more than 256 groups, the high bytes follow. A row's *rank* is
+//! its index within its group.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::BlockError;
+
+/// Appends the rows' group numbers, which must all be below `kinds`.
+pub(super) fn put(out: &mut Vec<u8>, of: &[u32], kinds: usize) {
+    for plane in 0..planes(kinds) {
+        out.extend(of.iter().map(|kind| (kind >> (8 * plane)).to_le_bytes()[0]));
+    }
+}
+
+fn planes(kinds: usize) -> usize {
+    if kinds > 256 { 2 } else { 1 }
+}
+
+/// The validated group number and rank of each row.
+#[derive(Clone, Debug)]
+pub(super) struct RowGrouping {
+    group: Vec<u16>,
+    /// Each row's index within its group.
+    ranks: Vec<u32>,
+}
+
+impl RowGrouping {
+    /// Decodes the column and checks it against `counts`, the expected number of rows in each group.
+    pub(super) fn read(bytes: Bytes, rows: usize, counts: &[u32]) -> Result<Self, BlockError> {
+        let malformed = BlockError::Malformed { part: "row grouping" };
+        if bytes.len() != rows * planes(counts.len()) {
+            return Err(malformed);
+        }
+        let group: Vec<u16> = match bytes.split_at(rows) {
+            (low, []) => low.iter().map(|low| u16::from(*low)).collect(),
+            (low, high) => low.iter().zip(high).map(|(low, high)| u16::from_le_bytes([*low, *high])).collect(),
+        };
+        let (mut found, mut ranks) = (vec![0; counts.len()], vec![0; rows]);
+        for (kind, rank) in group.iter().zip(&mut ranks) {
+            let Some(next) = found.get_mut(usize::from(*kind)) else { return Err(malformed) };
+            *rank = std::mem::replace(next, *next + 1);
+        }
+        if found == counts { Ok(Self { group, ranks }) } else { Err(malformed) }
+    }
+
+    /// Adds the number of `rows` in each group to `counts`.
+    pub(super) fn count(&self, rows: Range<usize>, counts: &mut [u32]) {
+        self.group[rows].iter().for_each(|kind| counts[usize::from(*kind)] += 1);
+    }
+
+    /// Returns a row's group number.
+    #[inline]
+    pub(super) fn group(&self, row: usize) -> usize {
+        self.group[row].into()
+    }
+
+    /// Returns a row's index within its group.
+    #[inline]
+    pub(super) fn rank(&self, row: usize) -> usize {
+        self.ranks[row] as usize
+    }
+
+    /// Returns the group number and rank of each row in the range.
+    #[inline]
+    pub(super) fn each(&self, rows: Range<usize>) -> impl DoubleEndedIterator<Item = (usize, usize)> {
+        self.group[rows.clone()].iter().zip(&self.ranks[rows]).map(|(kind, rank)| (usize::from(*kind), *rank as usize))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn group_numbers_and_ranks_round_trip(
+            of in prop::collection::vec(0_u32..700, 1..400), more in 0_u32..3,
+        ) {
+            let kinds = of.iter().max().unwrap() + 1 + more;
+            let mut bytes = Vec::new();
+            put(&mut bytes, &of, kinds as usize);
+            let counts: Vec<u32> = (0..kinds).map(|kind| of.iter().filter(|of| **of == kind).count() as u32).collect();
+            let read = RowGrouping::read(bytes.clone().into(), of.len(), &counts).unwrap();
+            for (row, kind) in of.iter().enumerate() {
+                let rank = of[..row].iter().filter(|of| *of == kind).count();
+                prop_assert_eq!((read.group(row), read.rank(row)), (*kind as usize, rank));
+            }
+            let mut wrong = counts;
+            wrong[0] += 1;
+            prop_assert!(RowGrouping::read(bytes.clone().into(), of.len(), &wrong).is_err());
+            prop_assert!(RowGrouping::read(bytes.into(), of.len(), &wrong[1..]).is_err());
+        }
+    }
+}

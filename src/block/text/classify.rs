@@ -1,0 +1,223 @@
+//! Classifies lines by only a few of their variables.
+//!
+//! The caller inspects one sample line per template and names the variables that can affect the class. For example, to extract a number
+//! from a JSON line, the other variables are irrelevant if the line is valid JSON for any of their values.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use memchr::memmem::Finder;
+
+use super::super::classes::ClassRunBuilder;
+use super::super::selection::RowSelection;
+use super::super::values::VariableValues;
+use super::super::{BlockError, get_or_try_init};
+use super::groups::GroupVisitor;
+use super::tokenize::QUOTED;
+use super::read::TemplatedText;
+
+/// The character class that all values of a variable belong to. Each string class, from `Plain` on, includes the ones before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CharClass {
+    /// Digits without a leading zero, or "0".
+    Number,
+    /// Any digits.
+    Digits,
+    /// ASCII letters, digits, and bytes from 0x80 up.
+    Word,
+    /// Text without control characters, quotes or backslashes.
+    Plain,
+    /// Text without control characters, in which every quote and backslash is part of a JSON escape (RFC 8259, section 7) other than `\u`.
+    Quoted,
+    /// Text without control characters, in which every quote is preceded by a backslash.
+    Escaped,
+    /// Any text that does not close the quoted string.
+    Text,
+}
+
+/// A non-constant variable in a sample line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VariableSpan {
+    /// Its byte range in the sample line.
+    pub span: Range<usize>,
+    /// The character class of all its values.
+    pub kind: CharClass,
+}
+
+/// Assigns classes to lines.
+pub trait LineClassifier {
+    /// Given a sample line of a template, returns the indexes into `varying` of the variables that determine the class, or `None` if that
+    /// is unknown.
+    fn relevant_variables(&mut self, line: &str, varying: &[VariableSpan]) -> Option<Vec<usize>>;
+
+    /// Returns the class of a line in the given stream, or `None` to skip it.
+    fn class(&mut self, stream: u32, line: &str) -> Option<u32>;
+
+    /// Returns a visitor that receives groups of similar lines instead. If there is one, the other methods are not called and no classes
+    /// are reported.
+    fn group_visitor(&mut self) -> Option<&mut dyn GroupVisitor> {
+        None
+    }
+}
+
+/// The most dictionary code combinations whose classes are cached per template.
+const COMBINATIONS_MAX: usize = 1 << 10;
+
+/// How the lines of one template in one stream are classified.
+enum ClassifyStrategy<'a> {
+    ByVariables(RelevantVariables<'a>),
+    /// Each line is reconstructed and classified separately.
+    PerLine,
+}
+
+/// Classifies a template's lines by their relevant variables, caching the results.
+struct RelevantVariables<'a> {
+    /// A sample line.
+    line: String,
+    /// The relevant variables and their spans in the sample line.
+    variables: Vec<(Range<usize>, VariableValues<'a>)>,
+    /// If set, lines that contain a backslash must be classified separately.
+    unless_escaped: bool,
+    /// Cached classes by combination of dictionary codes. Used if all relevant variables have small dictionaries.
+    by_codes: Vec<Option<Option<u32>>>,
+    /// Otherwise, cached classes by the concatenated values, each terminated by 0xff, which cannot occur in UTF-8.
+    by_values: BTreeMap<Vec<u8>, Option<u32>>,
+}
+
+impl RelevantVariables<'_> {
+    /// Returns the class of the line with this rank.
+    fn class(
+        &mut self,
+        rank: usize,
+        mut ask: impl FnMut(&[u8]) -> Result<Option<u32>, BlockError>,
+    ) -> Result<Option<u32>, BlockError> {
+        if !self.by_codes.is_empty() {
+            let word = |all, (_, values): &(_, VariableValues<'_>)| all * values.dictionary_len().unwrap_or(1) + values.code(rank);
+            let combination = self.variables.iter().fold(0, word);
+            if let Some(known) = self.by_codes[combination] {
+                return Ok(known);
+            }
+            let class = ask(&self.line_of(rank)?)?;
+            self.by_codes[combination] = Some(class);
+            return Ok(class);
+        }
+        let mut key = Vec::new();
+        for (_, values) in &self.variables {
+            values.write(rank, &mut key)?;
+            key.push(0xff);
+        }
+        if let Some(known) = self.by_values.get(&key) {
+            return Ok(*known);
+        }
+        let class = ask(&self.line_of(rank)?)?;
+        self.by_values.insert(key, class);
+        Ok(class)
+    }
+
+    /// Returns the sample line with the relevant variables replaced by the values at this rank.
+    fn line_of(&self, rank: usize) -> Result<Vec<u8>, BlockError> {
+        let (mut line, mut from) = (Vec::with_capacity(self.line.len()), 0);
+        for (span, values) in &self.variables {
+            line.extend_from_slice(&self.line.as_bytes()[from..span.start]);
+            values.write(rank, &mut line)?;
+            from = span.end;
+        }
+        line.extend_from_slice(&self.line.as_bytes()[from..]);
+        Ok(line)
+    }
+}
+
+impl TemplatedText {
+    /// Calls `each`, in row order, with every range of consecutive rows that share a class. `runs` are the rows to classify, by stream.
+    pub(in super::super) fn classify(
+        &self,
+        runs: impl Iterator<Item = (u32, Range<u32>)>,
+        classifier: &mut dyn LineClassifier,
+        each: &mut dyn FnMut(Range<u32>, u32),
+    ) -> Result<(), BlockError> {
+        if let Some(gatherer) = classifier.group_visitor() {
+            return self.group_lines(runs.map(|(_, run)| run), gatherer);
+        }
+        let (kinds, mut lines, mut line, escaped) = (self.grouping()?, self.lines()?, Vec::new(), OnceCell::new());
+        let (mut alike, mut last): (BTreeMap<usize, ClassifyStrategy<'_>>, _) = (BTreeMap::new(), None);
+        for (stream, run) in runs {
+            if last.replace(stream) != Some(stream) {
+                alike.clear();
+            }
+            let mut neighbours = ClassRunBuilder::new(run.start, each);
+            for row in run.clone() {
+                let at = row as usize;
+                let kind = kinds.group(at);
+                let held = match alike.get_mut(&kind) {
+                    Some(held) => held,
+                    None => alike.entry(kind).or_insert(self.classify_strategy(kind, kinds.rank(at), classifier)?),
+                };
+                let mut ask = |line: &[u8]| {
+                    let line = std::str::from_utf8(line).map_err(|_| BlockError::Malformed { part: "lines" })?;
+                    Ok(classifier.class(stream, line))
+                };
+                let class = match held {
+                    ClassifyStrategy::ByVariables(relevant) if !(relevant.unless_escaped && get_or_try_init(&escaped, || self.escaped())?[at]) => {
+                        relevant.class(kinds.rank(at), ask)?
+                    }
+                    ClassifyStrategy::ByVariables(_) | ClassifyStrategy::PerLine => {
+                        line.clear();
+                        lines.write(at, false, &mut line)?;
+                        ask(&line)?
+                    }
+                };
+                neighbours.add(row, class);
+            }
+            neighbours.end(run.end);
+        }
+        Ok(())
+    }
+
+    /// Returns, for each row, whether its line contains a backslash.
+    fn escaped(&self) -> Result<Vec<bool>, BlockError> {
+        let (mut rows, mut escaped) = (RowSelection::all(self.rows()), vec![false; self.rows() as usize]);
+        self.retain(&Finder::new(b"\\"), true, &mut rows)?;
+        rows.iter().for_each(|row| escaped[row] = true);
+        Ok(escaped)
+    }
+
+    /// Determines how to classify a template's lines, using the line with this rank as the sample.
+    fn classify_strategy(&self, kind: usize, rank: usize, classifier: &mut dyn LineClassifier) -> Result<ClassifyStrategy<'_>, BlockError> {
+        let Some(template) = kind.checked_sub(1).map(|number| &self.templates[number]) else { return Ok(ClassifyStrategy::PerLine) };
+        let (mut line, mut varying, mut numbers) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut variable, mut unless_escaped) = (template.first, false);
+        for byte in self.template(template) {
+            if *byte > QUOTED {
+                line.push(*byte);
+                continue;
+            }
+            let (start, shape) = (line.len(), self.encodings()?.get(variable)?.0);
+            let mut kind = shape.char_class(&self.values, *byte == QUOTED)?;
+            if matches!(kind, CharClass::Quoted | CharClass::Escaped) && !shape.is_constant() {
+                unless_escaped |= kind == CharClass::Escaped;
+                kind = CharClass::Plain;
+            }
+            if kind == CharClass::Plain && !shape.is_constant() {
+                // Any plain text works as a sample, which avoids reading the real value.
+                line.push(b'x');
+            } else {
+                self.open_values(variable)?.write(rank, &mut line)?;
+            }
+            if !shape.is_constant() {
+                varying.push(VariableSpan { span: start..line.len(), kind });
+                numbers.push(variable);
+            }
+            variable += 1;
+        }
+        let line = String::from_utf8(line).map_err(|_| BlockError::Malformed { part: "lines" })?;
+        let Some(telling) = classifier.relevant_variables(&line, &varying) else { return Ok(ClassifyStrategy::PerLine) };
+        let open = |at: usize| Ok((varying[at].span.clone(), self.open_values(numbers[at])?));
+        let variables = telling.into_iter().map(open).collect::<Result<Vec<_>, BlockError>>()?;
+        let combinations = variables.iter().try_fold(1, |all, (_, values)| {
+            values.dictionary_len().and_then(|words| words.checked_mul(all)).filter(|all| *all <= COMBINATIONS_MAX)
+        });
+        let (by_codes, by_values) = (vec![None; combinations.unwrap_or(0)], BTreeMap::new());
+        Ok(ClassifyStrategy::ByVariables(RelevantVariables { line, variables, unless_escaped, by_codes, by_values }))
+    }
+}

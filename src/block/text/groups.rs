@@ -1,0 +1,433 @@
+//! Groups lines that differ only in words that contain a digit. A group is usually the lines of one template, and these are not
+//! reconstructed. Quoted strings have their own templates, which also separate groups.
+
+use std::borrow::Cow;
+use std::cell::OnceCell;
+use std::ops::Range;
+
+use millpond_base::limits::BLOCK_DECOMPRESSED_BYTES_MAX;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::super::grouping::RowGrouping;
+use super::super::intern_table::InternTable;
+use super::super::values::VariableValues;
+use super::super::{BlockError, get_or_try_init};
+use super::tokenize::{LineTokenizer, QUOTED, WORD};
+use super::read::TemplatedText;
+
+/// Receives groups of similar lines.
+pub trait GroupVisitor {
+    /// Called once per group. Every line belongs to exactly one group.
+    fn visit(&mut self, alike: &TemplateGroup<'_, '_>) -> Result<(), BlockError>;
+}
+
+/// A group of lines that differ only in words that contain a digit.
+pub struct TemplateGroup<'a, 't> {
+    grouper: &'a LineGrouper<'t>,
+    rows: &'a [u32],
+    common: &'a GroupPattern,
+}
+
+/// The placeholder for a variable word in a pattern.
+const ANY_WORD: u8 = b'0';
+
+/// The pattern that the lines of a group share.
+#[derive(Default)]
+struct GroupPattern {
+    /// The line, with each variable word replaced by `ANY_WORD`.
+    line: Vec<u8>,
+    tokens: Vec<PatternWord>,
+}
+
+/// A variable word in a pattern.
+struct PatternWord {
+    /// Its byte position in the pattern.
+    at: usize,
+    /// The quoted variable that contains it, if any.
+    quoted: Option<u32>,
+    /// Its variable number in the line or quoted string. For text without a stored template, counted from the start of that text.
+    variable: u32,
+}
+
+/// The grouping key of a line or quoted string.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum GroupKey {
+    /// It has this stored template.
+    Template(usize),
+    /// It was stored verbatim, and tokenizing it yields this ad hoc template.
+    AdHocTemplate(u32),
+    /// It forms a group of its own.
+    Unique,
+}
+
+fn malformed() -> BlockError {
+    BlockError::Malformed { part: "lines" }
+}
+
+impl TemplateGroup<'_, '_> {
+    /// Returns the group's row numbers in ascending order.
+    pub fn rows(&self) -> &[u32] {
+        self.rows
+    }
+
+    /// Returns the shared pattern: the line with each variable word replaced by a digit.
+    pub fn pattern(&self) -> Result<&str, BlockError> {
+        std::str::from_utf8(&self.common.line).map_err(|_| malformed())
+    }
+
+    /// Returns the text that all `rows` have at the range `range` of the pattern, or `None` if it differs between them. The range must not
+    /// split a variable word.
+    pub fn common_text(&self, range: Range<usize>, rows: &[u32]) -> Result<Option<Cow<'_, str>>, BlockError> {
+        let GroupPattern { line, tokens } = self.common;
+        let (mut out, mut from, mut value) = (Vec::new(), range.start, Vec::new());
+        let first = tokens.partition_point(|word| word.at < range.start);
+        if tokens.get(first).is_none_or(|word| word.at >= range.end) {
+            return std::str::from_utf8(&line[range]).map(|text| Some(Cow::Borrowed(text))).map_err(|_| malformed());
+        }
+        for word in tokens[first..].iter().take_while(|word| word.at < range.end) {
+            out.extend_from_slice(&line[from..word.at]);
+            from = word.at + 1;
+            let start = out.len();
+            if self.grouper.differs(word, rows) {
+                return Ok(None);
+            }
+            for (number, row) in rows.iter().enumerate() {
+                if number == 0 {
+                    self.grouper.write_word(word, *row as usize, &mut out)?;
+                    continue;
+                }
+                value.clear();
+                self.grouper.write_word(word, *row as usize, &mut value)?;
+                if value != out[start..] {
+                    return Ok(None);
+                }
+            }
+        }
+        out.extend_from_slice(&line[from..range.end]);
+        String::from_utf8(out).map(|text| Some(Cow::Owned(text))).map_err(|_| malformed())
+    }
+}
+
+/// A reader of lines or quoted strings that caches opened variables, which many groups share.
+struct CachedTextReader<'a> {
+    text: &'a TemplatedText,
+    kinds: &'a RowGrouping,
+    values: Vec<OnceCell<VariableValues<'a>>>,
+    raw_tokens: OnceCell<TokenizedRawLines>,
+}
+
+/// The result of tokenizing the lines or strings that were stored verbatim.
+struct TokenizedRawLines {
+    /// Each line's ad hoc template number. `None` if it has a quoted variable, which may differ in more than words.
+    templates: Vec<Option<u32>>,
+    /// The spans of the variable words of all lines. `ends` delimits each line's spans.
+    spans: Vec<Range<usize>>,
+    ends: Vec<usize>,
+}
+
+impl<'a> CachedTextReader<'a> {
+    fn new(text: &'a TemplatedText) -> Result<Self, BlockError> {
+        let variables = text.templates.last().map_or(0, |last| last.first + last.variables);
+        let values = std::iter::repeat_with(OnceCell::new).take(variables as usize).collect();
+        Ok(Self { text, kinds: text.grouping()?, values, raw_tokens: OnceCell::new() })
+    }
+
+    fn values(&self, variable: u32) -> Result<&VariableValues<'a>, BlockError> {
+        get_or_try_init(&self.values[variable as usize], || self.text.open_values(variable))
+    }
+
+    fn group_key(&self, row: usize) -> Result<GroupKey, BlockError> {
+        Ok(match self.kinds.group(row).checked_sub(1) {
+            Some(template) => GroupKey::Template(template),
+            None => {
+                let untold = get_or_try_init(&self.raw_tokens, || self.tokenize_raw_lines())?;
+                untold.templates[self.kinds.rank(row)].map_or(GroupKey::Unique, GroupKey::AdHocTemplate)
+            }
+        })
+    }
+
+    /// Returns true if a template has quoted variables.
+    fn has_quoted_variables(&self, template: usize) -> bool {
+        memchr::memchr(QUOTED, self.text.template(&self.text.templates[template])).is_some()
+    }
+
+    /// Returns a verbatim line and the spans of its variable words.
+    fn raw_tokens(&self, row: usize) -> Result<(&[u8], &[Range<usize>]), BlockError> {
+        let at = self.kinds.rank(row);
+        let untold = get_or_try_init(&self.raw_tokens, || self.tokenize_raw_lines())?;
+        Ok((self.text.raw_line(at)?, &untold.spans[untold.ends[at]..untold.ends[at + 1]]))
+    }
+
+    fn tokenize_raw_lines(&self) -> Result<TokenizedRawLines, BlockError> {
+        let (ends, raw) = self.text.raw()?;
+        let (mut known, mut templates, mut seen, mut start) = (InternTable::default(), Vec::new(), vec![0], 0);
+        let mut untold = TokenizedRawLines { templates: Vec::with_capacity(ends.len()), spans: Vec::new(), ends: vec![0] };
+        let mut cutter = LineTokenizer::default();
+        for end in ends {
+            let (text, from, before) = (&raw[start..*end as usize], templates.len(), untold.spans.len());
+            start = *end as usize;
+            let template = cutter.tokenize(text, |_, span| untold.spans.push(span));
+            let like = template.filter(|template| !template.contains(&QUOTED)).map(|template| {
+                templates.extend_from_slice(template);
+                let is = |number: u32| templates[seen[number as usize]..seen[number as usize + 1]] == templates[from..];
+                known.intern(xxh3_64(&templates[from..]), is)
+            });
+            match like {
+                Some((_, true)) => seen.push(templates.len()),
+                Some((_, false)) => templates.truncate(from),
+                None => untold.spans.truncate(before),
+            }
+            untold.templates.push(like.map(|(number, _)| number));
+            untold.ends.push(untold.spans.len());
+        }
+        Ok(untold)
+    }
+
+    /// Appends the pattern of a row's group to `line`. For each variable that is not constant, calls `differs` with its number and whether
+    /// it is quoted.
+    fn write(
+        &self,
+        row: usize,
+        like: GroupKey,
+        line: &mut Vec<u8>,
+        mut differs: impl FnMut(u32, bool, &mut Vec<u8>) -> Result<(), BlockError>,
+    ) -> Result<(), BlockError> {
+        let GroupKey::Template(number) = like else {
+            let ((text, spans), mut from) = (self.raw_tokens(row)?, 0);
+            for (variable, span) in (0..).zip(spans) {
+                line.extend_from_slice(&text[from..span.start]);
+                from = span.end;
+                differs(variable, false, line)?;
+            }
+            line.extend_from_slice(&text[from..]);
+            return Ok(());
+        };
+        let (of, shapes) = (&self.text.templates[number], self.text.encodings()?);
+        let (template, mut from, mut variable) = (self.text.template(of), 0, of.first);
+        for at in memchr::memchr2_iter(WORD, QUOTED, template) {
+            line.extend_from_slice(&template[from..at]);
+            from = at + 1;
+            if shapes.is_constant(variable) {
+                self.values(variable)?.write(0, line)?;
+            } else {
+                differs(variable, template[at] == QUOTED, line)?;
+            }
+            // Limit the decoded size, which can be far larger than the encoded size.
+            if line.len() > BLOCK_DECOMPRESSED_BYTES_MAX {
+                return Err(malformed());
+            }
+            variable += 1;
+        }
+        line.extend_from_slice(&template[from..]);
+        Ok(())
+    }
+
+    /// Appends the value of a variable in a row.
+    fn write_word(&self, row: usize, variable: u32, out: &mut Vec<u8>) -> Result<(), BlockError> {
+        if self.kinds.group(row) > 0 {
+            return self.values(variable)?.write(self.kinds.rank(row), out);
+        }
+        let (text, spans) = self.raw_tokens(row)?;
+        let span = spans.get(variable as usize).ok_or_else(malformed)?;
+        out.extend_from_slice(&text[span.clone()]);
+        Ok(())
+    }
+}
+
+/// Assigns rows to groups.
+struct LineGrouper<'a> {
+    lines: CachedTextReader<'a>,
+    /// The quoted strings in the lines.
+    texts: Option<CachedTextReader<'a>>,
+    /// For each template, its non-constant quoted variables. Computed on first use.
+    quoted: Vec<Option<Vec<u32>>>,
+    /// The group of each template that has no such variables.
+    plain: Vec<Option<u32>>,
+    /// Interns the group keys of all other rows.
+    known: InternTable,
+    /// The concatenated keys and their boundaries, starting with 0.
+    keys: (Vec<u8>, Vec<usize>),
+    by_key: Vec<u32>,
+    /// Pairs of row and group. `counts` holds each group's size.
+    rows: Vec<(u32, u32)>,
+    counts: Vec<usize>,
+}
+
+impl TemplatedText {
+    /// Groups `rows` and passes each group to `gatherer`.
+    pub(super) fn group_lines(
+        &self,
+        rows: impl Iterator<Item = Range<u32>>,
+        gatherer: &mut dyn GroupVisitor,
+    ) -> Result<(), BlockError> {
+        let (mut gathered, mut key) = (LineGrouper::new(self)?, Vec::new());
+        for row in rows.flatten() {
+            gathered.add(row, &mut key)?;
+        }
+        let (mut written, mut common) = (0, GroupPattern::default());
+        let ((all, ends), mut start) = (gathered.groups(), 0);
+        for end in ends {
+            let rows = &all[std::mem::replace(&mut start, end)..end];
+            gathered.write_pattern(rows[0] as usize, &mut common)?;
+            written += common.line.len();
+            if written > BLOCK_DECOMPRESSED_BYTES_MAX {
+                return Err(malformed());
+            }
+            gatherer.visit(&TemplateGroup { grouper: &gathered, rows, common: &common })?;
+        }
+        Ok(())
+    }
+}
+
+impl<'a> LineGrouper<'a> {
+    fn new(text: &'a TemplatedText) -> Result<Self, BlockError> {
+        Ok(Self {
+            lines: CachedTextReader::new(text)?,
+            texts: text.values.templated_strings()?.map(CachedTextReader::new).transpose()?,
+            quoted: vec![None; text.templates.len()],
+            plain: vec![None; text.templates.len()],
+            known: InternTable::default(),
+            keys: (Vec::new(), vec![0]),
+            by_key: Vec::new(),
+            rows: Vec::new(),
+            counts: Vec::new(),
+        })
+    }
+
+    fn add(&mut self, row: u32, key: &mut Vec<u8>) -> Result<(), BlockError> {
+        let (like, next) = (self.lines.group_key(row as usize)?, self.counts.len() as u32);
+        let group = match like {
+            GroupKey::Unique => next,
+            GroupKey::AdHocTemplate(number) => {
+                key.clear();
+                put(key, b'u', number as usize);
+                self.group_of(key)
+            }
+            GroupKey::Template(template) => {
+                if self.quoted[template].is_none() {
+                    self.quoted[template] = Some(self.quoted_of(template)?);
+                }
+                let quoted = self.quoted[template].as_deref().unwrap_or_default();
+                if quoted.is_empty() {
+                    *self.plain[template].get_or_insert(next)
+                } else {
+                    key.clear();
+                    put(key, b't', template);
+                    quoted.iter().try_for_each(|variable| self.append_key(*variable, row as usize, key))?;
+                    self.group_of(key)
+                }
+            }
+        };
+        if group == next {
+            self.counts.push(0);
+        }
+        self.counts[group as usize] += 1;
+        self.rows.push((row, group));
+        Ok(())
+    }
+
+    /// Returns the group with this key, or the next unused group number if the key is new.
+    fn group_of(&mut self, key: &[u8]) -> u32 {
+        let (keys, ends) = &mut self.keys;
+        let is = |number: u32| keys[ends[number as usize]..ends[number as usize + 1]] == *key;
+        let (number, is_new) = self.known.intern(xxh3_64(key), is);
+        if is_new {
+            keys.extend_from_slice(key);
+            ends.push(keys.len());
+            self.by_key.push(self.counts.len() as u32);
+        }
+        self.by_key[number as usize]
+    }
+
+    /// Returns the rows ordered by group, and the end index of each group.
+    fn groups(&self) -> (Vec<u32>, Vec<usize>) {
+        let mut ends: Vec<usize> =
+            self.counts.iter().scan(0, |end, count| Some(std::mem::replace(end, *end + count))).collect();
+        let mut rows = vec![0; self.rows.len()];
+        for (row, group) in &self.rows {
+            let at = &mut ends[*group as usize];
+            rows[*at] = *row;
+            *at += 1;
+        }
+        (rows, ends)
+    }
+
+    /// Returns the non-constant quoted variables of a template.
+    fn quoted_of(&self, template: usize) -> Result<Vec<u32>, BlockError> {
+        let (text, template) = (self.lines.text, &self.lines.text.templates[template]);
+        let (shapes, variables) = (text.encodings()?, text.template(template).iter().filter(|byte| **byte <= QUOTED));
+        let differs = |(variable, byte): &(u32, &u8)| **byte == QUOTED && !shapes.is_constant(*variable);
+        Ok((template.first..).zip(variables).filter(differs).map(|(variable, _)| variable).collect())
+    }
+
+    /// Appends the part of the group key that comes from one quoted variable.
+    fn append_key(&self, variable: u32, row: usize, key: &mut Vec<u8>) -> Result<(), BlockError> {
+        match self.text_of(variable, row)? {
+            Some((_, number, GroupKey::Unique)) => put(key, b'i', number),
+            Some((_, _, GroupKey::AdHocTemplate(number))) => put(key, b'u', number as usize),
+            // A nested quoted string may differ in more than words.
+            Some((texts, number, GroupKey::Template(template))) if texts.has_quoted_variables(template) => put(key, b'i', number),
+            Some((_, _, GroupKey::Template(template))) => put(key, b't', template),
+            None => {
+                let start = key.len();
+                self.lines.write_word(row, variable, key)?;
+                put(key, b'v', key.len() - start);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the string number and grouping key of a row's quoted variable, or `None` if it is not stored as a string.
+    fn text_of(&self, variable: u32, row: usize) -> Result<Option<(&CachedTextReader<'a>, usize, GroupKey)>, BlockError> {
+        let number = self.lines.values(variable)?.text(self.lines.kinds.rank(row));
+        let Some((texts, number)) = self.texts.as_ref().zip(number) else { return Ok(None) };
+        if number >= texts.text.rows() as usize {
+            return Err(malformed());
+        }
+        Ok(Some((texts, number, texts.group_key(number)?)))
+    }
+
+    /// Builds the pattern of the group that `row` belongs to.
+    fn write_pattern(&self, row: usize, GroupPattern { line, tokens }: &mut GroupPattern) -> Result<(), BlockError> {
+        line.clear();
+        tokens.clear();
+        self.lines.write(row, self.lines.group_key(row)?, line, |variable, is_quoted, line| {
+            if !is_quoted {
+                tokens.push(PatternWord { at: line.len(), quoted: None, variable });
+                line.push(ANY_WORD);
+                return Ok(());
+            }
+            let Some((texts, number, like)) = self.text_of(variable, row)? else {
+                return self.lines.write_word(row, variable, line);
+            };
+            texts.write(number, like, line, |within, is_quoted, line| {
+                if is_quoted {
+                    return texts.write_word(number, within, line);
+                }
+                tokens.push(PatternWord { at: line.len(), quoted: Some(variable), variable: within });
+                line.push(ANY_WORD);
+                Ok(())
+            })
+        })
+    }
+
+    /// Returns true if a word is known to vary across `rows` without reading it: the rows cover their whole template, and the variable is
+    /// not stored as a constant.
+    fn differs(&self, word: &PatternWord, rows: &[u32]) -> bool {
+        let template = self.lines.kinds.group(rows[0] as usize).checked_sub(1).filter(|_| word.quoted.is_none());
+        template.is_some_and(|template| self.lines.text.templates[template].rows as usize == rows.len())
+    }
+
+    /// Appends a row's value for a variable word.
+    fn write_word(&self, word: &PatternWord, row: usize, out: &mut Vec<u8>) -> Result<(), BlockError> {
+        let Some(quoted) = word.quoted else { return self.lines.write_word(row, word.variable, out) };
+        let (texts, number, _) = self.text_of(quoted, row)?.ok_or_else(malformed)?;
+        texts.write_word(number, word.variable, out)
+    }
+}
+
+/// Appends a tag and a number to a group key.
+fn put(key: &mut Vec<u8>, what: u8, number: usize) {
+    key.push(what);
+    key.extend_from_slice(&(number as u64).to_le_bytes());
+}

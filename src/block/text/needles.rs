@@ -1,0 +1,100 @@
+//! A set of search strings, of which any may match. Several strings are searched in one pass, which takes little longer than searching for
+//! one.
+
+use std::ops::Range;
+
+use aho_corasick::AhoCorasick;
+use memchr::memmem::Finder;
+
+use super::tokenize::is_word;
+use super::patterns::TemplatePatterns;
+
+/// A set of non-empty search strings.
+#[derive(Clone, Debug)]
+pub struct Needles {
+    finder: NeedleSearcher,
+    pub(super) template_patterns: TemplatePatterns,
+    /// Whether any string could occur inside a single word. If not, the only variables that can contain one are quoted variables.
+    pub(super) fits_a_word: bool,
+    /// Whether the strings can occur in integer- or hex-encoded values.
+    pub(in super::super) digits: NumericNeedles,
+}
+
+/// Searches for one or more strings in a single pass.
+#[derive(Clone, Debug)]
+enum NeedleSearcher {
+    One(Box<Finder<'static>>),
+    Any(AhoCorasick),
+}
+
+/// Describes which search strings can occur in integer- or hex-encoded values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in super::super) struct NumericNeedles {
+    /// The length of the shortest string that consists only of decimal digits.
+    pub(in super::super) number: Option<usize>,
+    /// Whether any string consists only of lowercase hex digits.
+    pub(in super::super) hex: bool,
+}
+
+impl NumericNeedles {
+    pub(in super::super) fn of<'a>(texts: impl Iterator<Item = &'a [u8]>) -> Self {
+        texts.fold(Self::default(), |known, text| {
+            let length = text.iter().all(u8::is_ascii_digit).then_some(text.len());
+            Self {
+                number: known.number.into_iter().chain(length).min(),
+                hex: known.hex || text.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')),
+            }
+        })
+    }
+}
+
+impl Needles {
+    /// Prepares a search. Returns `None` if `texts` is empty or contains the empty string, which matches everything.
+    pub fn new(mut texts: Vec<Vec<u8>>) -> Option<Self> {
+        texts.sort_unstable();
+        texts.dedup();
+        if texts.first().is_none_or(Vec::is_empty) {
+            return None;
+        }
+        let finder = match texts.as_slice() {
+            [text] => NeedleSearcher::One(Box::new(Finder::new(text).into_owned())),
+            _ => {
+                let all = build_automaton(&texts);
+                // Drop strings that contain another search string, because the shorter one matches whenever they do.
+                texts.retain(|text| all.find_overlapping_iter(text).all(|found| found.len() == text.len()));
+                NeedleSearcher::Any(build_automaton(&texts))
+            }
+        };
+        let digits = NumericNeedles::of(texts.iter().map(Vec::as_slice));
+        let fits_a_word = texts.iter().any(|text| text.iter().all(|byte| is_word(*byte)));
+        Some(Self { finder, fits_a_word, template_patterns: TemplatePatterns::new(&texts), digits })
+    }
+
+    /// Returns the match that ends first. Ties are broken arbitrarily.
+    #[inline]
+    pub(in super::super) fn find(&self, text: &[u8]) -> Option<Range<usize>> {
+        match &self.finder {
+            NeedleSearcher::One(finder) => finder.find(text).map(|at| at..at + finder.needle().len()),
+            NeedleSearcher::Any(all) => all.find(text).map(|found| found.range()),
+        }
+    }
+
+    /// Returns the searcher if there is exactly one string.
+    pub fn as_single(&self) -> Option<&Finder<'static>> {
+        if let NeedleSearcher::One(finder) = &self.finder { Some(finder) } else { None }
+    }
+
+    /// Returns true if `text` contains any of the strings.
+    #[inline]
+    pub fn is_match(&self, text: &[u8]) -> bool {
+        match &self.finder {
+            NeedleSearcher::One(finder) => finder.find(text).is_some(),
+            NeedleSearcher::Any(all) => all.is_match(text),
+        }
+    }
+}
+
+/// Builds an Aho-Corasick automaton.
+pub(super) fn build_automaton(texts: &[Vec<u8>]) -> AhoCorasick {
+    AhoCorasick::new(texts).expect("a query's search strings fit within the automaton's state limit")
+}

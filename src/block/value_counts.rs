@@ -1,0 +1,203 @@
+//! Precomputed row counts per stream and value for low-cardinality fields, so that counting by such a field need not read per-row values.
+//!
+//! A run is the rows of one stream. For each field schema (see [`super::fields`]), the column holds:
+//!
+//! ```text
+//!   varints  per run: the number of its rows with this schema; omitted if there is only one schema
+//!   varints  per field with 2 to 16 dictionary entries, in field order, and per run that has rows with this schema:
+//!            the row count for each dictionary entry except the last
+//! ```
+//!
+//! The column is omitted if it would take more than one byte per [`MIN_ROWS_PER_COUNT_BYTE`] rows. Queries then count the rows.
+
+use std::ops::Range;
+
+use super::column::{MIN_ROWS_PER_COUNT_BYTE, ColumnReader, put};
+use super::fields::FieldSchema;
+
+/// The dictionary sizes for which counts are stored.
+const COUNTED_DICTIONARY_SIZES: std::ops::RangeInclusive<usize> = 2..=16;
+
+/// Builds the column while the fields are encoded.
+#[derive(Debug, Default)]
+pub(super) struct ValueCountsEncoder {
+    bytes: Vec<u8>,
+    /// The size limit in bytes.
+    max_bytes: usize,
+    /// For the current schema, the ranks of its rows in each run that has any.
+    ranks: Vec<Range<usize>>,
+}
+
+impl ValueCountsEncoder {
+    /// Resets the encoder for a block with `rows` rows.
+    pub(super) fn begin(&mut self, rows: usize) {
+        self.bytes.clear();
+        self.max_bytes = rows / MIN_ROWS_PER_COUNT_BYTE;
+    }
+
+    fn is_too_long(&self) -> bool {
+        self.bytes.len() > self.max_bytes
+    }
+
+    /// Starts the next schema, which has `rows`. `runs` gives each stream's row count.
+    pub(super) fn start_schema(&mut self, rows: &[u32], runs: &[(u32, u32)], is_only: bool) {
+        self.ranks.clear();
+        if self.is_too_long() {
+            return;
+        }
+        let (mut end, mut rank) = (0, 0);
+        for (_, run) in runs {
+            end += run;
+            let of_run = rows[rank..].partition_point(|row| *row < end);
+            if !is_only {
+                put(&mut self.bytes, of_run as u64);
+            }
+            if of_run > 0 {
+                self.ranks.push(rank..rank + of_run);
+                rank += of_run;
+            }
+        }
+    }
+
+    /// Counts one field of the current schema. `of` holds each row's dictionary code, and `dictionary_len` is the dictionary size.
+    pub(super) fn field(&mut self, of: &[u32], dictionary_len: usize) {
+        if self.is_too_long() || !COUNTED_DICTIONARY_SIZES.contains(&dictionary_len) {
+            return;
+        }
+        for ranks in &self.ranks {
+            let mut counts = [0_u64; *COUNTED_DICTIONARY_SIZES.end()];
+            of[ranks.clone()].iter().for_each(|word| counts[*word as usize] += 1);
+            counts[..dictionary_len - 1].iter().for_each(|count| put(&mut self.bytes, *count));
+        }
+    }
+
+    /// Returns the column, or nothing if it should be omitted.
+    pub(super) fn bytes(&self) -> &[u8] {
+        if self.is_too_long() { &[] } else { &self.bytes }
+    }
+}
+
+/// The value counts of one selected field per schema.
+#[derive(Debug)]
+pub(super) struct ValueCounts(Vec<SchemaValueCounts>);
+
+/// The value counts for one schema.
+#[derive(Debug)]
+struct SchemaValueCounts {
+    /// For each run, the end of its entries in `counts`.
+    ends: Vec<usize>,
+    counts: Vec<u32>,
+}
+
+impl ValueCounts {
+    /// Decodes the counts of the field that `selected` selects in each schema, or the schema's plain row counts if it selects none. There must
+    /// be at least one schema.
+    ///
+    /// Returns `None` if the column does not match `runs` and `forms`, and `Some(None)` if a selected field has no counts.
+    pub(super) fn read(
+        bytes: &[u8],
+        runs: &[(u32, Range<u32>)],
+        forms: &[FieldSchema],
+        selected: &[Option<usize>],
+    ) -> Option<Option<Self>> {
+        let (mut reader, mut all) = (ColumnReader(bytes), Vec::with_capacity(forms.len()));
+        let mut rest: Vec<u32> = runs.iter().map(|(_, run)| run.end - run.start).collect();
+        for (form, selected) in forms.iter().zip(selected) {
+            let rows = if forms.len() == 1 { std::mem::take(&mut rest) } else { read_rows(&mut reader, &mut rest)? };
+            if rows.iter().map(|rows| *rows as usize).sum::<usize>() != form.rows {
+                return None;
+            }
+            all.push(SchemaValueCounts::read(&mut reader, &rows, form, *selected)?);
+        }
+        let is_whole = reader.0.is_empty() && rest.iter().all(|rest| *rest == 0);
+        is_whole.then(|| all.into_iter().collect::<Option<_>>().map(Self))
+    }
+
+    /// Returns a run's row count for each value of the schema's selected field. Empty if the run has no rows with that schema.
+    pub(super) fn of(&self, form: usize, run: usize) -> &[u32] {
+        let SchemaValueCounts { ends, counts } = &self.0[form];
+        let start = if run == 0 { 0 } else { ends[run - 1] };
+        &counts[start..ends[run]]
+    }
+}
+
+/// Reads a schema's row count for each run and subtracts it from `rest`.
+fn read_rows(reader: &mut ColumnReader<'_>, rest: &mut [u32]) -> Option<Vec<u32>> {
+    let take = |rest: &mut u32| {
+        let rows = u32::try_from(reader.varint()?).ok()?;
+        *rest = rest.checked_sub(rows)?;
+        Some(rows)
+    };
+    rest.iter_mut().map(take).collect()
+}
+
+impl SchemaValueCounts {
+    fn read(reader: &mut ColumnReader<'_>, rows: &[u32], form: &FieldSchema, selected: Option<usize>) -> Option<Option<Self>> {
+        // Skip empty runs. Each iteration then consumes a byte, which bounds the decoding time by the input size.
+        let used: Vec<u32> = rows.iter().copied().filter(|rows| *rows > 0).collect();
+        let mut found = selected.is_none().then(|| (1, used.clone()));
+        for (at, shape) in form.encodings.iter().enumerate().take_while(|_| !used.is_empty()) {
+            if let Some(dictionary_len) = shape.dictionary_len().filter(|dictionary_len| COUNTED_DICTIONARY_SIZES.contains(dictionary_len)) {
+                let counts = read_counts(reader, &used, dictionary_len)?;
+                if selected == Some(at) {
+                    found = Some((dictionary_len, counts));
+                }
+            }
+        }
+        Some(found.map(|(dictionary_len, counts)| {
+            let mut end = 0;
+            let ends = rows.iter().map(|rows| {
+                end += if *rows > 0 { dictionary_len } else { 0 };
+                end
+            });
+            Self { ends: ends.collect(), counts }
+        }))
+    }
+}
+
+/// Reads the count for each of `dictionary_len` dictionary entries, for each run. `runs` holds the row counts.
+fn read_counts(reader: &mut ColumnReader<'_>, runs: &[u32], dictionary_len: usize) -> Option<Vec<u32>> {
+    let mut counts = Vec::with_capacity(runs.len() * dictionary_len);
+    for rows in runs {
+        let mut rest = *rows;
+        for _ in 1..dictionary_len {
+            let count = u32::try_from(reader.varint()?).ok()?;
+            rest = rest.checked_sub(count)?;
+            counts.push(count);
+        }
+        counts.push(rest);
+    }
+    Some(counts)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn arbitrary_bytes_are_rejected_or_match_the_row_counts(
+            bytes in prop::collection::vec(prop_oneof![0_u8..4, any::<u8>()], 0..40),
+            rows in prop::collection::vec(1_u32..5, 1..4),
+            split in any::<prop::sample::Index>(),
+            several in any::<bool>(),
+        ) {
+            let mut end = 0;
+            let runs: Vec<(u32, Range<u32>)> = (0..).zip(&rows).map(|(stream, rows)| {
+                end += rows;
+                (stream, end - rows..end)
+            }).collect();
+            let first = if several { split.index(end as usize + 1) } else { end as usize };
+            let form = |rows| FieldSchema { names: Vec::new(), rows, encodings: Vec::new() };
+            let forms: Vec<FieldSchema> = [first, end as usize - first].into_iter().take(1 + usize::from(several)).map(form).collect();
+            if let Some(Some(tallies)) = ValueCounts::read(&bytes, &runs, &forms, &vec![None; forms.len()]) {
+                for (run, rows) in rows.iter().enumerate() {
+                    let counted: u32 = (0..forms.len()).flat_map(|form| tallies.of(form, run)).sum();
+                    prop_assert_eq!(counted, *rows);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Parses the encodings column, which gives each variable's encoding and the location of its data.
+
+use std::ops::Range;
+
+use super::super::BlockError;
+use super::super::column::ColumnReader;
+use super::super::planes::PlaneLayout;
+use super::{
+    PARTIAL_DICTIONARY, PARTIAL_DICTIONARY_LEN_MAX, DIGITS_MAX, HEX, NUMBERS, CONSTANT, DELTAS, ValueEncoding, ValuesReader, STRING_TAGS, DICTIONARY, DICTIONARY_LEN_MAX, malformed,
+};
+
+/// An offset into each value column.
+#[derive(Clone, Copy, Debug, Default)]
+struct ColumnOffsets {
+    encodings: u32,
+    numbers: u32,
+    incompressible: u32,
+    indexes: u32,
+    hex: u32,
+    texts: u32,
+}
+
+/// An index of the variables' encodings. A search needs only a few, so it stores their offsets and parses them on demand.
+#[derive(Debug)]
+pub(in super::super) struct EncodingIndex {
+    bytes: Vec<u8>,
+    /// Each variable's column offsets and value count, followed by an entry that marks the end.
+    starts: Vec<(ColumnOffsets, u32)>,
+}
+
+impl EncodingIndex {
+    /// Scans the column. `counts` yields each template's number of variables and number of rows.
+    pub(in super::super) fn read(
+        stored: &ValuesReader,
+        counts: impl Iterator<Item = (u32, u32)> + Clone,
+    ) -> Result<Self, BlockError> {
+        let mut cursor = EncodingCursor::new(stored)?;
+        let variables: usize = counts.clone().map(|(variables, _)| variables as usize).sum();
+        let mut starts = Vec::with_capacity(variables.min(cursor.all.len()) + 1);
+        for (variables, count) in counts {
+            for _ in 0..variables {
+                starts.push((cursor.offsets, count));
+                cursor.read::<false>(count as usize).ok_or_else(malformed)?;
+            }
+        }
+        starts.push((cursor.offsets, 0));
+        if cursor.is_at_end() { Ok(Self { bytes: cursor.all.to_vec(), starts }) } else { Err(malformed()) }
+    }
+
+    /// Returns a variable's encoding and value count.
+    pub(in super::super) fn get(&self, variable: u32) -> Result<(ValueEncoding, usize), BlockError> {
+        let (offsets, count) = self.starts[variable as usize];
+        Ok((EncodingCursor { all: &self.bytes, offsets }.next_encoding(count as usize)?, count as usize))
+    }
+
+    /// Returns true if a variable is constant.
+    pub(in super::super) fn is_constant(&self, variable: u32) -> bool {
+        self.bytes[self.starts[variable as usize].0.encodings as usize] == CONSTANT
+    }
+
+    /// Returns the end offset of each variable's encoding.
+    pub(super) fn ends(&self) -> Vec<u32> {
+        self.starts[1..].iter().map(|(taken, _)| taken.encodings).collect()
+    }
+
+    /// Returns the range of string numbers that belong to a variable.
+    pub(super) fn texts(&self, variable: u32) -> Range<usize> {
+        let [from, to] = [variable, variable + 1].map(|at| self.starts[at as usize].0.texts as usize);
+        from..to
+    }
+}
+
+/// Parses encodings sequentially.
+#[derive(Clone, Copy, Debug)]
+pub(in super::super) struct EncodingCursor<'a> {
+    all: &'a [u8],
+    offsets: ColumnOffsets,
+}
+
+/// Advances the offset `at` by `bytes` and returns its previous value.
+#[inline]
+fn take(at: &mut u32, bytes: usize) -> Option<u32> {
+    Some(std::mem::replace(at, at.checked_add(u32::try_from(bytes).ok()?)?))
+}
+
+impl<'a> EncodingCursor<'a> {
+    pub(in super::super) fn new(stored: &'a ValuesReader) -> Result<Self, BlockError> {
+        Ok(Self { all: stored.encodings()?, offsets: ColumnOffsets::default() })
+    }
+
+    /// Parses the encoding of the next variable, which has `count` values.
+    pub(in super::super) fn next_encoding(&mut self, count: usize) -> Result<ValueEncoding, BlockError> {
+        self.read::<true>(count).flatten().ok_or_else(malformed)
+    }
+
+    /// Parses the next encoding, or only skips it if `KEEP` is false. Returns `None` if it is malformed.
+    #[inline(always)]
+    fn read<const KEEP: bool>(&mut self, count: usize) -> Option<Option<ValueEncoding>> {
+        let all = self.all;
+        let mut shapes = ColumnReader(&all[self.offsets.encodings as usize..]);
+        match shapes.byte()? {
+            DICTIONARY => {
+                let distinct = u32::try_from(shapes.varint()?)
+                    .ok()
+                    .filter(|distinct| *distinct as usize <= DICTIONARY_LEN_MAX.min(count))?;
+                let planes = shapes.byte().filter(|planes| matches!(planes, 1 | 2))?;
+                let indexes = take(&mut self.offsets.indexes, usize::from(planes).checked_mul(count)?)?;
+                self.offsets.encodings = (all.len() - shapes.0.len()) as u32;
+                let dictionary = self.plain(distinct as usize)?;
+                Some(KEEP.then(|| ValueEncoding::Dictionary { count: distinct, planes, indexes, dictionary: Box::new(dictionary) }))
+            }
+            PARTIAL_DICTIONARY => {
+                let common =
+                    u32::try_from(shapes.varint()?).ok().filter(|common| *common as usize <= PARTIAL_DICTIONARY_LEN_MAX.min(count))?;
+                let rest = u32::try_from(shapes.varint()?).ok().filter(|rest| *rest as usize <= count)?;
+                let indexes = take(&mut self.offsets.indexes, count)?;
+                self.offsets.encodings = (all.len() - shapes.0.len()) as u32;
+                let both = [(common, self.plain(common as usize)?), (rest, self.plain(rest as usize)?)];
+                Some(KEEP.then(|| ValueEncoding::PartialDictionary { indexes, both: Box::new(both) }))
+            }
+            _ => Some(KEEP.then_some(self.plain(count)?)),
+        }
+    }
+
+    /// Parses the next encoding, which must not be a dictionary.
+    #[inline(always)]
+    fn plain(&mut self, count: usize) -> Option<ValueEncoding> {
+        let all = self.all;
+        let mut shapes = ColumnReader(&all[self.offsets.encodings as usize..]);
+        let shape = match shapes.byte()? {
+            CONSTANT => {
+                let len = usize::try_from(shapes.varint()?).ok()?;
+                let from = all.len() - shapes.0.len();
+                shapes.take(len)?;
+                ValueEncoding::Constant { from: u32::try_from(from).ok()?, to: u32::try_from(from + len).ok()? }
+            }
+            kind @ (NUMBERS | DELTAS) => {
+                let digits = shapes.byte().filter(|digits| usize::from(*digits) <= DIGITS_MAX)?;
+                let (min, planes) = (shapes.varint()?, PlaneLayout::new(shapes.byte()?, shapes.byte()?)?);
+                // Deltas are decoded into memory, so reject zero planes. Such a variable would have been stored as a constant.
+                if kind == DELTAS && planes.bytes == 0 {
+                    return None;
+                }
+                let (packed, random) = planes.counts();
+                let numbers = take(&mut self.offsets.numbers, packed.checked_mul(count)?)?;
+                let incompressible = take(&mut self.offsets.incompressible, random.checked_mul(count)?)?;
+                ValueEncoding::Numbers { delta: kind == DELTAS, digits, min, planes, numbers, incompressible }
+            }
+            HEX => {
+                let digits = shapes.byte().filter(|digits| *digits > 0)?;
+                let hex = take(&mut self.offsets.hex, usize::from(digits).div_ceil(2).checked_mul(count)?)?;
+                ValueEncoding::Hex { digits, hex }
+            }
+            shape => {
+                let (_, kind) = STRING_TAGS.iter().find(|(of, _)| *of == shape)?;
+                ValueEncoding::DecodedStrings { first: take(&mut self.offsets.texts, count)?, char_class: *kind }
+            }
+        };
+        self.offsets.encodings = (all.len() - shapes.0.len()) as u32;
+        Some(shape)
+    }
+
+    /// Returns true if all encodings have been read. Trailing data in other columns is ignored.
+    pub(in super::super) fn is_at_end(&self) -> bool {
+        self.offsets.encodings as usize == self.all.len()
+    }
+}

@@ -1,0 +1,139 @@
+//! Detects a data directory that was restored from an older copy.
+//!
+//! Each data directory has a generation number. Its node increments it at every start and every few seconds, and announces it to peers only
+//! once it is durable. Peers keep the highest value they have seen. If a node starts with a generation no higher than one its peers saw in
+//! an earlier run, its data directory was rolled back. It then lacks votes and records that it has acknowledged.
+
+use std::collections::BTreeMap;
+
+use millpond_base::id::{BootId, DataDirId};
+use millpond_base::mutant;
+use serde::{Deserialize, Serialize};
+
+/// The last generation that one incarnation of a node announced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AnnouncedGeneration {
+    /// The life.
+    pub boot: BootId,
+    /// The age.
+    pub age: u64,
+}
+
+/// The generation of this node's data directory and the last known generations of its peers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Generations {
+    /// The current incarnation.
+    boot: BootId,
+    /// The generation at which this incarnation started.
+    began: u64,
+    /// The current generation.
+    now: u64,
+    /// The last announcement of every other data directory.
+    heard: BTreeMap<DataDirId, AnnouncedGeneration>,
+}
+
+impl Generations {
+    /// Starts a new incarnation and increments the generation.
+    #[must_use]
+    pub fn start_incarnation(self, boot: BootId) -> Self {
+        let generation = self.now + 1;
+        Self { boot, began: generation, now: generation, heard: self.heard }
+    }
+
+    /// Returns the current generation.
+    pub fn current(&self) -> u64 {
+        self.now
+    }
+
+    /// Returns a copy with the next generation, which may be announced only once it is durable.
+    #[must_use]
+    pub fn incremented(&self) -> Self {
+        Self { now: self.now + 1, ..self.clone() }
+    }
+
+    /// Advances to the generation that was persisted.
+    pub(super) fn advance_to(&mut self, stored: &Self) {
+        self.now = self.now.max(stored.now);
+    }
+
+    /// Returns the data directories whose known incarnation differs from the one in `stored`.
+    pub fn restarted_peers(&self, stored: &Self) -> impl Iterator<Item = DataDirId> {
+        let known = |data_dir| stored.last_seen(data_dir).map(|lived| lived.boot);
+        self.heard.iter().filter(move |(data_dir, lived)| known(**data_dir) != Some(lived.boot)).map(|(data_dir, _)| *data_dir)
+    }
+
+    /// Forgets the data directories for which `keep` returns false.
+    pub(super) fn retain_peers(&mut self, keep: impl Fn(DataDirId) -> bool) {
+        self.heard.retain(|data_dir, _| keep(*data_dir));
+    }
+
+    /// Returns the number of known peer directories.
+    pub(super) fn peer_count(&self) -> usize {
+        self.heard.len()
+    }
+
+    /// Returns the last announcement of another data directory.
+    pub fn last_seen(&self, data_dir: DataDirId) -> Option<AnnouncedGeneration> {
+        self.heard.get(&data_dir).copied()
+    }
+
+    /// Returns whether `announced` proves that this incarnation started from a stale copy.
+    pub(super) fn is_stale(&self, announced: AnnouncedGeneration) -> bool {
+        !mutant!(OlderFolderAccepted) && announced.boot != self.boot && announced.age >= self.began
+    }
+
+    /// Records the generation that a peer announced. Announcements may arrive out of order.
+    pub(super) fn observe(&mut self, data_dir: DataDirId, peer: &Self) {
+        let announced = AnnouncedGeneration { boot: peer.boot, age: peer.now };
+        let known = self.heard.entry(data_dir).or_insert(announced);
+        if known.boot != announced.boot || known.age < announced.age {
+            *known = announced;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STORE: DataDirId = DataDirId(7);
+
+    fn restart(before: &Generations, boot: u64) -> Generations {
+        before.clone().start_incarnation(BootId(boot))
+    }
+
+    #[test]
+    fn an_incarnation_started_from_a_stale_copy_is_detected() {
+        let mut peer = Generations::default();
+        let first = restart(&Generations::default(), 1);
+        let copy = first.clone();
+        peer.observe(STORE, &first.incremented());
+        assert!(!first.incremented().is_stale(peer.last_seen(STORE).unwrap()), "the same incarnation is not stale");
+        let second = restart(&first.incremented(), 2);
+        assert!(!second.is_stale(peer.last_seen(STORE).unwrap()), "a normal restart is not stale");
+        peer.observe(STORE, &second);
+        assert!(restart(&copy, 3).is_stale(peer.last_seen(STORE).unwrap()));
+        assert!(
+            restart(&copy, 3).incremented().incremented().incremented().is_stale(peer.last_seen(STORE).unwrap()),
+            "a stale copy stays stale however long it runs"
+        );
+    }
+
+    #[test]
+    fn a_delayed_announcement_does_not_lower_the_generation() {
+        let (mut peer, first) = (Generations::default(), restart(&Generations::default(), 1));
+        peer.observe(STORE, &first.incremented());
+        peer.observe(STORE, &first);
+        assert_eq!(peer.last_seen(STORE), Some(AnnouncedGeneration { boot: BootId(1), age: 2 }));
+    }
+
+    #[test]
+    fn rolling_back_an_unannounced_incarnation_is_not_reported_as_stale() {
+        let first = restart(&Generations::default(), 1);
+        let mut peer = Generations::default();
+        peer.observe(STORE, &first);
+        let unheard = restart(&first, 2);
+        assert_eq!(unheard.now, 2);
+        assert!(!restart(&first, 3).is_stale(peer.last_seen(STORE).unwrap()));
+    }
+}

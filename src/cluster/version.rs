@@ -1,0 +1,117 @@
+//! The cluster version, which determines the formats and commands that nodes may use.
+//!
+//! Nodes are upgraded one at a time, and any of them may be rolled back to the previous build. The cluster keeps its version until an
+//! operator finishes the upgrade, and until then no node writes or sends anything that a node of that version cannot read. A new cluster
+//! starts at the newest version that all its nodes support.
+//!
+//! | version | since | adds |
+//! |---|---|---|
+//! | 1 | d5d95e2 | |
+//! | 2 | 0.1.0 | partial batch writes and expiry of idempotency keys: log format 3; cluster state format 4 |
+//! | 3 | 0.1.0 | tokens, tenant limits, multi-tenant queries: cluster state format 5 |
+//! | 4 | 0.2.0 | the `__tenant_id__` label in multi-tenant searches: cluster state format 6 |
+
+use std::collections::BTreeMap;
+
+use millpond_base::id::{ClusterVersion, NodeId};
+use millpond_base::mutant;
+use millpond_placement::MemberState;
+
+use super::{ClusterState, FormationRecord};
+
+/// The progress of a cluster upgrade.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UpgradeStatus {
+    /// The current cluster version.
+    pub version: ClusterVersion,
+    /// The newest version that this build supports.
+    pub newest: ClusterVersion,
+    /// The nodes that block the upgrade, with the newest version each supports, or `None` if it is disconnected.
+    pub blocking_nodes: BTreeMap<NodeId, Option<ClusterVersion>>,
+}
+
+impl ClusterState {
+    /// Returns the cluster version.
+    pub fn version(&self) -> ClusterVersion {
+        self.level
+    }
+
+    /// Returns the initial version of a new cluster: the newest that all its nodes support. Returns `None` if a node has not reported its
+    /// version.
+    pub fn initial_version(formed: &FormationRecord, known: &BTreeMap<NodeId, ClusterVersion>) -> Option<ClusterVersion> {
+        let known = |node| known.get(node).copied();
+        let least = formed.stores.keys().map(known).min()?;
+        least.map(|cluster_version| cluster_version.min(ClusterVersion::NEWEST))
+    }
+
+    /// Returns the upgrade progress, given the newest version that each connected node supports.
+    pub fn upgrade_status(&self, supported: &BTreeMap<NodeId, ClusterVersion>) -> UpgradeStatus {
+        let (cluster_version, newest) = (self.level, ClusterVersion::NEWEST);
+        let members = self.members.iter().filter(|(_, member)| member.state != MemberState::Removed);
+        let waits = members
+            .map(|(node, _)| (*node, supported.get(node).copied()))
+            .filter(|_| cluster_version < newest && !mutant!(UpgradeUnawaited))
+            .filter(|(_, understands)| understands.is_none_or(|understands| understands < newest));
+        UpgradeStatus { version: cluster_version, newest, blocking_nodes: waits.collect() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{apply, placed_cluster};
+    use crate::{CommandOutcome, ClusterError, ClusterCommand};
+    use millpond_base::id::{Index, DataDirId};
+
+    #[test]
+    fn the_first_releases_encoding_is_used_until_the_cluster_version_is_raised() {
+        let mut cluster = placed_cluster(3, 3);
+        assert_eq!(cluster.version(), ClusterVersion::FIRST);
+        assert_eq!(cluster.encode()[..2], [0x92, 3]);
+        // The first release expects an array of twelve fields.
+        assert_eq!(cluster.encode()[2], 0x9c);
+        let raise = ClusterCommand::RaiseLevel { level: ClusterVersion::PARTIAL_BATCHES };
+        assert_eq!(raise.encode()[..2], [0x92, 4]);
+        assert_eq!(apply(&mut cluster, &raise), CommandOutcome::VersionRaised { cluster_version: ClusterVersion::PARTIAL_BATCHES });
+        assert_eq!(apply(&mut cluster, &raise), CommandOutcome::Nothing);
+        assert_eq!(cluster.encode()[..3], [0x92, 4, 0x9d]);
+        assert_eq!(ClusterState::decode(&cluster.encode()).unwrap(), cluster);
+    }
+
+    #[test]
+    fn stored_state_of_cluster_version_four_can_be_decoded() {
+        let stored = include_bytes!("../../tests/golden/cluster-state-6.msgpack");
+        let mut cluster = placed_cluster(3, 3);
+        apply(&mut cluster, &ClusterCommand::RaiseLevel { level: ClusterVersion::TENANT_LABEL });
+        assert_eq!((&stored[..2], ClusterState::decode(stored).unwrap()), (&[0x92, 6][..], cluster));
+    }
+
+    #[test]
+    fn an_unsupported_cluster_version_is_an_error() {
+        let mut cluster = placed_cluster(3, 3);
+        let later = ClusterCommand::RaiseLevel { level: ClusterVersion(ClusterVersion::NEWEST.0 + 1) }.encode();
+        let refused = cluster.apply(Index(cluster.applied().0 + 1), &later).unwrap_err();
+        assert!(matches!(refused, ClusterError::Version { version: 7, .. }), "{refused}");
+    }
+
+    #[test]
+    fn a_new_cluster_starts_at_the_newest_version_that_all_nodes_support() {
+        let formed = FormationRecord::of((1..=2).map(|node| (NodeId(node), DataDirId(node.into()))).collect());
+        let first = |second: Option<ClusterVersion>| {
+            let known = [(NodeId(1), Some(ClusterVersion(7))), (NodeId(2), second)];
+            ClusterState::initial_version(&formed, &known.into_iter().filter_map(|(node, cluster_version)| Some((node, cluster_version?))).collect())
+        };
+        assert_eq!(first(Some(ClusterVersion(9))), Some(ClusterVersion::NEWEST));
+        assert_eq!((first(Some(ClusterVersion::FIRST)), first(None)), (Some(ClusterVersion::FIRST), None));
+    }
+
+    #[test]
+    fn an_upgrade_waits_for_disconnected_and_older_nodes() {
+        let mut cluster = placed_cluster(3, 3);
+        let supported = BTreeMap::from([(NodeId(1), ClusterVersion::NEWEST), (NodeId(2), ClusterVersion::FIRST)]);
+        let waits = BTreeMap::from([(NodeId(2), Some(ClusterVersion::FIRST)), (NodeId(3), None)]);
+        assert_eq!(cluster.upgrade_status(&supported).blocking_nodes, waits);
+        apply(&mut cluster, &ClusterCommand::RaiseLevel { level: ClusterVersion::NEWEST });
+        assert!(cluster.upgrade_status(&BTreeMap::new()).blocking_nodes.is_empty());
+    }
+}

@@ -1,0 +1,704 @@
+//! Compiled label matchers and line filters. Regular expressions use RE2 syntax, run in linear time, and are rejected if their compiled
+//! size exceeds a limit.
+
+use memchr::memmem;
+use millpond_base::label::Labels;
+use millpond_base::limits::{REGEX_BYTES_MAX, REGEX_NEST_MAX, REGEX_LITERAL_BYTES_MAX, REGEX_LITERALS_MAX};
+use millpond_base::mutant;
+use millpond_block::ids::IdMinimizers;
+use millpond_block::selection::RowSelection;
+use millpond_block::records::RecordReader;
+use millpond_block::{BlockError, LinePredicate, Needles};
+use regex_automata::meta::Regex;
+use regex_automata::util::syntax;
+use regex_syntax::hir::literal::{Extractor, Literal, Seq};
+use regex_syntax::hir::{Hir, HirKind, Look};
+
+use super::ast::{FilterOp, LineFilter, MatchOp, Matcher, FilterOperand as Wanted, Stage};
+use super::capture::PatternExpr;
+use super::error::{ParseCause, QueryError};
+use super::ip::IpRange;
+use super::lexer::TextPosition;
+use super::re2;
+
+fn regex_error(pattern: &str, why: impl ToString) -> QueryError {
+    let cause = ParseCause::Regex { pattern: pattern.to_owned(), why: why.to_string() };
+    TextPosition { line: 1, column: 1 }.error(cause)
+}
+
+/// Returns a parse error for an invalid filter or stage argument.
+pub(super) fn invalid_argument(what: &str, text: &str, why: impl ToString) -> QueryError {
+    let cause = ParseCause::Text { what: what.to_owned(), text: text.to_owned(), why: why.to_string() };
+    TextPosition { line: 1, column: 1 }.error(cause)
+}
+
+fn hir(pattern: &str, syntax: syntax::Config) -> Result<Hir, QueryError> {
+    let rewritten = re2::translate(pattern);
+    syntax::parse_with(&rewritten, &syntax.nest_limit(REGEX_NEST_MAX)).map_err(|error| {
+        // Omit the position, because it refers to the rewritten pattern.
+        if let regex_syntax::Error::Parse(error) = &error {
+            regex_error(pattern, error.kind())
+        } else if let regex_syntax::Error::Translate(error) = &error {
+            regex_error(pattern, error.kind())
+        } else {
+            regex_error(pattern, error)
+        }
+    })
+}
+
+fn compile(pattern: &str, hir: &Hir) -> Result<Regex, QueryError> {
+    // Every shard compiles its own copy, and building a full DFA costs more than it saves over the lazy DFA.
+    let config = Regex::config()
+        .dfa(false)
+        .nfa_size_limit(Some(REGEX_BYTES_MAX))
+        .onepass_size_limit(Some(REGEX_BYTES_MAX))
+        .hybrid_cache_capacity(REGEX_BYTES_MAX);
+    Regex::builder().configure(config).build_from_hir(hir).map_err(|error| regex_error(pattern, error))
+}
+
+/// Compiles an unanchored regular expression for lines.
+pub(super) fn line_regex(pattern: &str) -> Result<Regex, QueryError> {
+    compile(pattern, &hir(pattern, syntax::Config::new())?)
+}
+
+/// Compiles a regular expression for label values. As in Prometheus, it is fully anchored and `.` matches newlines.
+pub(super) fn value_regex(pattern: &str) -> Result<Regex, QueryError> {
+    let inner = hir(pattern, syntax::Config::new().dot_matches_new_line(true))?;
+    compile(pattern, &Hir::concat(vec![Hir::look(Look::Start), inner, Hir::look(Look::End)]))
+}
+
+#[derive(Clone, Debug)]
+enum ValueMatcher {
+    /// Matches any of these strings exactly.
+    SubstringFilter(Vec<String>),
+    /// Matches any non-empty value.
+    NonEmpty,
+    Regex(Regex),
+}
+
+/// Avoids compiling simple expressions such as `a|b` and `.+`, for which a direct comparison is cheaper.
+fn simple_matcher(pattern: &str) -> Option<ValueMatcher> {
+    let is_text = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_- /:,".contains(&byte));
+    match pattern {
+        ".+" => Some(ValueMatcher::NonEmpty),
+        _ => pattern.split('|').all(is_text).then(|| ValueMatcher::SubstringFilter(pattern.split('|').map(str::to_owned).collect())),
+    }
+}
+
+/// A compiled label matcher.
+#[derive(Clone, Debug)]
+pub struct LabelPattern {
+    name: String,
+    value: ValueMatcher,
+    /// False for `!=` and `!~`.
+    positive: bool,
+}
+
+impl LabelPattern {
+    /// Compiles a matcher. Returns a parse error if its regular expression is invalid.
+    pub fn new(matcher: &Matcher) -> Result<Self, QueryError> {
+        let regex = matches!(matcher.op, MatchOp::Matches | MatchOp::NotMatches);
+        let value = match (regex, simple_matcher(&matcher.value)) {
+            (false, _) => ValueMatcher::SubstringFilter(vec![matcher.value.clone()]),
+            (true, Some(value)) => value,
+            (true, None) => ValueMatcher::Regex(value_regex(&matcher.value)?),
+        };
+        let positive = matches!(matcher.op, MatchOp::Equal | MatchOp::Matches);
+        Ok(Self { name: matcher.name.clone(), value, positive })
+    }
+
+    /// Returns true if the value matches. Pass the empty string for a missing label.
+    pub fn matches(&self, value: &str) -> bool {
+        let found = match &self.value {
+            ValueMatcher::SubstringFilter(texts) => texts.iter().any(|text| text == value),
+            ValueMatcher::NonEmpty => !value.is_empty(),
+            ValueMatcher::Regex(regex) => regex.is_match(value),
+        };
+        found == self.positive
+    }
+}
+
+/// A compiled stream selector.
+#[derive(Clone, Debug, Default)]
+pub struct StreamPattern(Vec<LabelPattern>);
+
+impl StreamPattern {
+    pub fn new(matchers: &[Matcher]) -> Result<Self, QueryError> {
+        matchers.iter().map(LabelPattern::new).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Returns true if the labels satisfy every matcher.
+    pub fn matches(&self, labels: &Labels) -> bool {
+        self.0.iter().all(|pattern| pattern.matches(labels.get(&pattern.name).unwrap_or("")))
+    }
+}
+
+/// The minimum length in bytes for a regex literal to be used as a prefilter.
+const PREFILTER_LITERAL_BYTES_MIN: usize = 3;
+
+/// A line filter that searches for any of several substrings.
+#[derive(Clone, Debug)]
+struct SubstringFilter {
+    /// `None` if one of the substrings is empty and so matches every line.
+    needles: Option<Box<Needles>>,
+    /// Whether matching lines are kept or dropped.
+    positive: bool,
+}
+
+impl SubstringFilter {
+    fn new(texts: Vec<Vec<u8>>, positive: bool) -> Self {
+        Self { needles: Needles::new(texts).map(Box::new), positive }
+    }
+
+    fn is_in(&self, line: &[u8]) -> bool {
+        self.needles.as_ref().is_none_or(|sought| sought.is_match(line))
+    }
+
+    /// Returns the substring that every passing line contains, if the filter is positive and has only one.
+    fn required(&self) -> Option<&memmem::Finder<'static>> {
+        self.needles.as_ref().filter(|_| self.positive).and_then(|sought| sought.as_single())
+    }
+
+    fn filter_rows(&self, records: &RecordReader, rows: &mut RowSelection) -> Result<(), BlockError> {
+        match &self.needles {
+            Some(sought) => match sought.as_single() {
+                Some(text) => records.retain(text, self.positive, rows)?,
+                None => records.filter_lines(self, rows)?,
+            },
+            None if self.positive => {}
+            None => rows.clear(),
+        }
+        Ok(())
+    }
+}
+
+impl LinePredicate for SubstringFilter {
+    fn exact_needles(&self) -> Option<(&Needles, bool)> {
+        self.needles.as_ref().map(|sought| (&**sought, self.positive))
+    }
+
+    fn required_literal(&self) -> Option<&memmem::Finder<'_>> {
+        None
+    }
+
+    fn context_bytes(&self) -> Option<usize> {
+        None
+    }
+
+    fn matches_line(&self, line: &[u8]) -> bool {
+        self.is_in(line) == self.positive
+    }
+
+    fn matches_template(&self, _: &[u8]) -> Option<bool> {
+        None
+    }
+}
+
+#[derive(Clone, Debug)]
+enum LineMatcher {
+    /// A regex, the literals that every match contains, and the maximum match length in bytes, if bounded.
+    Regex(Regex, Vec<Vec<u8>>, Option<usize>),
+    Pattern(PatternExpr),
+    Ip(IpRange),
+}
+
+impl LineMatcher {
+    fn is_in(&self, line: &[u8]) -> bool {
+        match self {
+            Self::Regex(regex, ..) => regex.is_match(line),
+            Self::Pattern(pattern) => pattern.is_match(line),
+            Self::Ip(range) => range.matches_line(line),
+        }
+    }
+}
+
+/// One compiled `or` alternative of a line filter.
+enum Alternative {
+    SubstringFilter(Vec<Vec<u8>>),
+    LineMatcher(LineMatcher),
+}
+
+impl Alternative {
+    fn new(op: FilterOp, wanted: &Wanted) -> Result<Self, QueryError> {
+        Ok(match (op, wanted) {
+            (FilterOp::Contains | FilterOp::NotContains, Wanted::Text(text)) => {
+                Self::SubstringFilter(vec![text.as_bytes().to_vec()])
+            }
+            (FilterOp::Matches | FilterOp::NotMatches, Wanted::Text(text)) => {
+                // In lines, unlike in label values, `.` does not match a newline.
+                let hir = hir(text, syntax::Config::new())?;
+                // If the regex matches only a few fixed strings, a substring search is faster.
+                match texts(&hir) {
+                    Some(texts) => Self::SubstringFilter(texts),
+                    None => {
+                        let (regex, longest) = (compile(text, &hir)?, hir.properties().maximum_len());
+                        Self::LineMatcher(LineMatcher::Regex(regex, required_literals(&hir), longest))
+                    }
+                }
+            }
+            (FilterOp::Pattern | FilterOp::NotPattern, Wanted::Text(text)) => {
+                let pattern = PatternExpr::filter(text).map_err(|why| invalid_argument("pattern", text, why))?;
+                Self::LineMatcher(LineMatcher::Pattern(pattern))
+            }
+            (FilterOp::Contains | FilterOp::NotContains, Wanted::Ip(text)) => {
+                Self::LineMatcher(LineMatcher::Ip(IpRange::new(text).map_err(|why| invalid_argument("ip", text, why))?))
+            }
+            (FilterOp::Matches | FilterOp::NotMatches | FilterOp::Pattern | FilterOp::NotPattern, Wanted::Ip(text)) => {
+                return Err(invalid_argument("ip", text, "ip() line filters support only |= and !="));
+            }
+        })
+    }
+}
+
+/// A line filter with at least one regex, pattern or IP alternative.
+#[derive(Clone, Debug)]
+struct LinePattern {
+    needles: Vec<LineMatcher>,
+    /// The filter's substring alternatives.
+    texts: Option<SubstringFilter>,
+    positive: bool,
+    /// The longest substring that every passing line contains. Every match includes it.
+    text: Option<memmem::Finder<'static>>,
+}
+
+impl LinePattern {
+    fn new(needles: Vec<LineMatcher>, texts: Vec<Vec<u8>>, positive: bool) -> Self {
+        let texts = (!texts.is_empty()).then(|| SubstringFilter::new(texts, positive));
+        let mut pattern = Self { needles, texts, positive, text: None };
+        let longest = pattern.required().into_iter().max_by_key(Vec::len).filter(|text| !text.is_empty());
+        pattern.text = longest.map(|text| memmem::Finder::new(&text).into_owned());
+        pattern
+    }
+
+    fn matches(&self, line: &[u8]) -> bool {
+        let is_in = self.texts.as_ref().is_some_and(|texts| texts.is_in(line))
+            || self.needles.iter().any(|needle| needle.is_in(line));
+        is_in == self.positive
+    }
+
+    /// Returns the substrings that every passing line contains.
+    fn required(&self) -> Vec<Vec<u8>> {
+        match self.needles.as_slice() {
+            _ if self.texts.is_some() => Vec::new(),
+            [LineMatcher::Pattern(pattern)] if self.positive => vec![pattern.longest_literal().to_vec()],
+            [LineMatcher::Regex(_, required_literals, _)] if self.positive => required_literals.clone(),
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// The maximum number of regex matches to examine in a line template.
+const TEMPLATE_MATCHES_MAX: usize = 4;
+
+/// Returns true if a match in a line template does not depend on any variable (marked by bytes 0 and 1). This includes one byte on each
+/// side, because regex assertions look at the adjacent character.
+fn is_constant(template: &[u8], found: std::ops::Range<usize>) -> bool {
+    let around = found.start.saturating_sub(1)..(found.end + 1).min(template.len());
+    template[around].iter().all(|byte| *byte > 1) || mutant!(VariableTakenForConstant)
+}
+
+impl LinePredicate for LinePattern {
+    fn exact_needles(&self) -> Option<(&Needles, bool)> {
+        None
+    }
+
+    fn required_literal(&self) -> Option<&memmem::Finder<'_>> {
+        self.text.as_ref()
+    }
+
+    fn context_bytes(&self) -> Option<usize> {
+        let text = self.text.as_ref()?.needle().len();
+        // Regex assertions look one byte beyond the match.
+        if let [LineMatcher::Regex(.., Some(longest))] = self.needles.as_slice() { Some(longest + 1 - text) } else { None }
+    }
+
+    fn matches_line(&self, line: &[u8]) -> bool {
+        self.matches(line)
+    }
+
+    fn matches_template(&self, text: &[u8]) -> Option<bool> {
+        let is_in_all = |needle: &LineMatcher| match needle {
+            LineMatcher::Regex(regex, ..) => {
+                regex.find_iter(text).take(TEMPLATE_MATCHES_MAX).any(|found| is_constant(text, found.range()))
+            }
+            LineMatcher::Pattern(_) | LineMatcher::Ip(_) => false,
+        };
+        self.needles.iter().any(is_in_all).then_some(self.positive)
+    }
+}
+
+/// The compiled line filters of a query.
+#[derive(Clone, Debug, Default)]
+pub struct LineFilters {
+    /// Substring filters, with the likely most selective first.
+    texts: Vec<SubstringFilter>,
+    /// Prefilters: substrings that a line must contain to pass `others`.
+    required: Vec<memmem::Finder<'static>>,
+    others: Vec<LinePattern>,
+}
+
+impl LineFilters {
+    /// Compiles the line filters among `stages`.
+    pub fn new(stages: &[Stage]) -> Result<Self, QueryError> {
+        let filters =
+            stages.iter().filter_map(|stage| if let Stage::Filter(filter) = stage { Some(filter) } else { None });
+        let (mut compiled, mut unwanted) = (Self::default(), Vec::new());
+        for LineFilter { op, alternatives } in filters {
+            let alternatives = if mutant!(FirstAlternativeAlone) { &alternatives[..1] } else { alternatives };
+            let (mut texts, mut needles) = (Vec::new(), Vec::new());
+            for wanted in alternatives {
+                match Alternative::new(*op, wanted)? {
+                    Alternative::SubstringFilter(more) => texts.extend(more),
+                    Alternative::LineMatcher(needle) => needles.push(needle),
+                }
+            }
+            match (needles.is_empty(), op.is_positive()) {
+                (true, true) => compiled.texts.push(SubstringFilter::new(texts, true)),
+                // All negative substring filters can be combined into one search.
+                (true, false) => unwanted.extend(texts),
+                (false, positive) => compiled.add(LinePattern::new(needles, texts, positive)),
+            }
+        }
+        if !unwanted.is_empty() {
+            compiled.texts.push(SubstringFilter::new(unwanted, false));
+        }
+        compiled.texts.retain(|texts| texts.needles.is_some() || !texts.positive);
+        let length = |texts: &SubstringFilter| texts.required().map_or(0, |text| text.needle().len());
+        compiled.texts.sort_by_key(|texts| (!texts.positive, std::cmp::Reverse(length(texts))));
+        Ok(compiled)
+    }
+
+    fn add(&mut self, mut pattern: LinePattern) {
+        let text = pattern.text.as_ref().map(memmem::Finder::needle);
+        let mut others = pattern.required();
+        others.retain(|other| !other.is_empty() && text != Some(other));
+        // Search for the longest substring first. Most blocks lack it, and short ones are slower to search for.
+        let required = text.filter(|_| !others.is_empty()).into_iter().chain(others.iter().map(Vec::as_slice));
+        self.required.extend(required.map(|text| memmem::Finder::new(&text).into_owned()));
+        // Rows that reach the pattern then already contain its substring. Searching again only helps if the match length is bounded.
+        if !others.is_empty() && pattern.context_bytes().is_none() {
+            pattern.text = None;
+        }
+        self.others.push(pattern);
+    }
+
+    /// Returns true if there are no filters.
+    pub fn is_empty(&self) -> bool {
+        self.texts.is_empty() && self.others.is_empty()
+    }
+
+    /// Returns true if the line passes all filters.
+    pub fn matches(&self, line: &[u8]) -> bool {
+        self.texts.iter().all(|texts| texts.matches_line(line)) && self.others.iter().all(|filter| filter.matches(line))
+    }
+
+    /// Returns the ids that every passing line contains.
+    pub fn ids(&self) -> IdMinimizers {
+        let mut ids = IdMinimizers::default();
+        let others = self.others.iter().filter_map(|filter| filter.text.as_ref());
+        let required = self.texts.iter().filter_map(SubstringFilter::required).chain(&self.required).chain(others);
+        let texts = required.map(memmem::Finder::needle);
+        if mutant!(LetterBeyondId) {
+            texts.for_each(|text| ids.add(&[text, b"0"].concat()));
+        } else {
+            texts.for_each(|text| ids.add(text));
+        }
+        ids
+    }
+
+    /// Removes the rows whose line does not pass.
+    pub fn filter_rows(&self, records: &RecordReader, rows: &mut RowSelection) -> Result<(), BlockError> {
+        for texts in &self.texts {
+            if rows.is_empty() {
+                return Ok(());
+            }
+            texts.filter_rows(records, rows)?;
+        }
+        for text in &self.required {
+            if rows.is_empty() {
+                return Ok(());
+            }
+            records.retain(text, true, rows)?;
+        }
+        for filter in &self.others {
+            if rows.is_empty() {
+                return Ok(());
+            }
+            records.filter_lines(filter, rows)?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the strings that a regex matches, if it has no assertions and matches only a few, like `a|b` or `[ab]c`.
+fn texts(hir: &Hir) -> Option<Vec<Vec<u8>>> {
+    if let HirKind::Literal(literal) = hir.kind() {
+        return Some(vec![literal.0.to_vec()]);
+    }
+    if !hir.properties().look_set().is_empty() {
+        return None;
+    }
+    let mut extractor = Extractor::new();
+    extractor.limit_total(REGEX_LITERALS_MAX).limit_literal_len(REGEX_LITERAL_BYTES_MAX);
+    let texts: Seq = extractor.extract(hir);
+    let texts = texts.literals().filter(|_| texts.is_exact() && !texts.is_empty())?;
+    Some(texts.iter().map(Literal::as_bytes).map(<[u8]>::to_vec).collect())
+}
+
+/// Returns the literals that every match of a regex contains.
+fn required_literals(hir: &Hir) -> Vec<Vec<u8>> {
+    let mut found = Vec::new();
+    let mut run = Vec::new();
+    collect(hir, &mut run, &mut found);
+    found.push(run);
+    found.retain(|literal| literal.len() >= PREFILTER_LITERAL_BYTES_MIN);
+    found
+}
+
+/// Collects the required literals of a subexpression that is part of every match. `run` is the literal that immediately precedes it.
+fn collect(hir: &Hir, run: &mut Vec<u8>, found: &mut Vec<Vec<u8>>) {
+    match hir.kind() {
+        HirKind::Literal(literal) => run.extend_from_slice(&literal.0),
+        HirKind::Concat(parts) => parts.iter().for_each(|part| collect(part, run, found)),
+        HirKind::Capture(capture) => collect(&capture.sub, run, found),
+        HirKind::Empty | HirKind::Look(_) => {}
+        HirKind::Repetition(repeated) => {
+            found.push(std::mem::take(run));
+            if repeated.min > 0 {
+                collect(&repeated.sub, run, found);
+                found.push(std::mem::take(run));
+            }
+        }
+        HirKind::Alternation(branches) if mutant!(BranchTakenForAll) => collect(&branches[0], run, found),
+        HirKind::Class(_) | HirKind::Alternation(_) => found.push(std::mem::take(run)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn matcher(op: MatchOp, value: &str) -> LabelPattern {
+        LabelPattern::new(&Matcher { name: "a".into(), op, value: value.into() }).unwrap()
+    }
+
+    #[test]
+    fn label_regexes_are_anchored_around_all_alternatives() {
+        let pattern = matcher(MatchOp::Matches, "foo|bar");
+        assert!(pattern.matches("foo") && pattern.matches("bar"));
+        assert!(!pattern.matches("foox") && !pattern.matches("xbar"));
+        assert!(matcher(MatchOp::NotMatches, "foo.*").matches("bar"));
+        assert!(LabelPattern::new(&Matcher { name: "a".into(), op: MatchOp::Matches, value: "a)|(b".into() }).is_err());
+    }
+
+    #[test]
+    fn an_absent_label_has_the_empty_value() {
+        let pattern = |op, value: &str| StreamPattern(vec![matcher(op, value)]);
+        let without = Labels::new([("b", "1")]);
+        assert!(pattern(MatchOp::NotEqual, "x").matches(&without));
+        assert!(pattern(MatchOp::Equal, "").matches(&without));
+        assert!(!pattern(MatchOp::Matches, ".+").matches(&without));
+    }
+
+    #[test]
+    fn an_oversized_regex_is_rejected() {
+        assert!(line_regex(r"(\pL{200}){200}").is_err());
+    }
+
+    fn filters(op: FilterOp, alternatives: Vec<Wanted>) -> Result<LineFilters, QueryError> {
+        LineFilters::new(&[Stage::Filter(LineFilter { op, alternatives })])
+    }
+
+    /// Encodes `lines` as a sealed block and returns those of `rows` that pass.
+    fn passing(filters: &LineFilters, lines: &[&str], rows: &[u32]) -> Vec<u32> {
+        let mut encoder = millpond_block::l1::BlockEncoder::new();
+        let stream = millpond_base::record::Stream { tenant: "t".into(), labels: Labels::new([("a", "b")]) };
+        for (offset, line) in (0..).zip(lines) {
+            encoder.push(&stream, offset, 0, line.as_bytes(), std::iter::empty());
+        }
+        let mut picked: RowSelection = rows.iter().map(|row| *row..row + 1).collect();
+        if !lines.is_empty() {
+            let block = millpond_block::l1::L1Block::open(encoder.finish()).unwrap();
+            filters.filter_rows(&block.records().unwrap(), &mut picked).unwrap();
+        }
+        picked.iter().map(|row| row as u32).collect()
+    }
+
+    #[test]
+    fn extracts_the_required_literals_of_a_regex() {
+        for (pattern, want) in [
+            ("(Failed|Accepted) password for .* from 1[0-9]{2}\\.", vec![" password for ", " from 1"]),
+            (r"\berror\b", vec!["error"]),
+            ("(?:abc)+def(ghi)?x*yz?", vec!["abc", "def"]),
+            ("(?i)error|warn", vec![]),
+            ("user=(?P<name>bob)!", vec!["user=bob!"]),
+        ] {
+            let hir = hir(pattern, syntax::Config::new()).unwrap();
+            assert_eq!(
+                required_literals(&hir),
+                want.iter().map(|text| text.as_bytes().to_vec()).collect::<Vec<_>>(),
+                "{pattern}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_match_may_span_template_variables_and_their_quotes() {
+        let line = |at| format!(r#"from {at} "GET /a/{at} \"x" "c d" {at} from 1"#);
+        let lines: Vec<String> = (0..40).map(line).collect();
+        let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
+        for (op, text) in [
+            (FilterOp::Matches, r" /a/\d"),
+            (FilterOp::Matches, r#""GET /[a-z]"#),
+            (FilterOp::Matches, r#" 7 "G.T"#),
+            (FilterOp::Matches, "from [37]"),
+            (FilterOp::Contains, r#""x" "c"#),
+        ] {
+            let filters = filters(op, vec![Wanted::Text(text.into())]).unwrap();
+            for rows in [0..40, 0..9] {
+                let expected: Vec<u32> =
+                    rows.clone().filter(|row| filters.matches(lines[*row as usize].as_bytes())).collect();
+                assert!(!expected.is_empty());
+                assert_eq!(passing(&filters, &lines, &rows.collect::<Vec<u32>>()), expected, "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_regex_of_few_fixed_strings_becomes_a_substring_search() {
+        let texts = |pattern: &str| {
+            let texts = texts(&hir(pattern, syntax::Config::new()).unwrap())?;
+            Some(texts.into_iter().map(|text| String::from_utf8(text).unwrap()).collect::<Vec<_>>())
+        };
+        assert_eq!(texts("error|warn").unwrap(), ["error", "warn"]);
+        assert_eq!(texts("x(a|b[12])?").unwrap(), ["xa", "xb1", "xb2", "x"]);
+        assert_eq!(texts("(?i)no").unwrap(), ["NO", "No", "nO", "no"]);
+        let many: Vec<String> = (0..REGEX_LITERALS_MAX).map(|at| format!("{at}a")).collect();
+        assert_eq!(texts(&many.join("|")).unwrap().len(), REGEX_LITERALS_MAX);
+        for pattern in ["^a|b", r"\berror\b", "a.*b", "ab+", "(a|b){12}", "(?i)averyveryverylongword"] {
+            assert_eq!(texts(pattern), None, "{pattern}");
+        }
+    }
+
+    #[test]
+    fn patterns_and_addresses_filter_lines() {
+        let (push, get) = ("POST /push 200 from 10.0.0.1", "GET /query 500 from 192.168.4.7:80");
+        let pattern = |text: &str| Wanted::Text(text.into());
+        let ip = |text: &str| Wanted::Ip(text.into());
+        for (op, alternatives, want) in [
+            (FilterOp::Pattern, vec![pattern("POST <_> 200 <_>")], [true, false]),
+            (FilterOp::NotPattern, vec![pattern("POST <_> 200 <_>")], [false, true]),
+            (FilterOp::Pattern, vec![pattern("<_> 404 <_>"), pattern("<_>:80")], [false, true]),
+            (FilterOp::NotPattern, vec![pattern("<_> 404 <_>"), pattern("<_>:80")], [true, false]),
+            (FilterOp::Pattern, vec![pattern("POST")], [false, false]),
+            (FilterOp::Contains, vec![ip("192.168.4.5/16")], [false, true]),
+            (FilterOp::NotContains, vec![ip("192.168.4.5/16")], [true, false]),
+            (FilterOp::Contains, vec![ip("10.0.0.0-10.0.0.9"), ip("192.168.4.7")], [true, true]),
+            (FilterOp::Contains, vec![ip("::1"), pattern("GET")], [false, true]),
+        ] {
+            let filters = filters(op, alternatives.clone()).unwrap();
+            assert_eq!([push, get].map(|line| filters.matches(line.as_bytes())), want, "{op:?} {alternatives:?}");
+            let rows = passing(&filters, &[push, get], &[0, 1]);
+            assert_eq!([0, 1].map(|row| rows.contains(&row)), want, "{op:?} {alternatives:?}");
+        }
+    }
+
+    #[test]
+    fn invalid_filters_are_rejected_with_a_reason() {
+        for (op, wanted, want) in [
+            (FilterOp::Pattern, Wanted::Text("<name>".into()), "named captures such as <name>"),
+            (
+                FilterOp::NotPattern,
+                Wanted::Text("<_><_>".into()),
+                "consecutive captures must be separated by literal text",
+            ),
+            (FilterOp::Contains, Wanted::Ip("10.0.0".into()), "expected an address"),
+            (FilterOp::Matches, Wanted::Ip("10.0.0.0/8".into()), "only |= and !="),
+            (FilterOp::Pattern, Wanted::Ip("10.0.0.0/8".into()), "only |= and !="),
+            (FilterOp::Matches, Wanted::Text("(a".into()), "unclosed group"),
+        ] {
+            let error = filters(op, vec![wanted]).unwrap_err().to_string();
+            assert!(error.contains(want), "{error}");
+        }
+    }
+
+    #[test]
+    fn regexes_use_re2_syntax() {
+        assert!(!matcher(MatchOp::Matches, r"\d\w").matches("٣é"));
+        assert!(matcher(MatchOp::Matches, r"\d\w").matches("3e"));
+        assert!(line_regex(r"\bfoo\B").is_ok_and(|regex| regex.is_match("éfoobar") && !regex.is_match("foo é")));
+        let json = filters(FilterOp::Matches, vec![Wanted::Text(r#"{"level":"(warn|error)"#.into())]).unwrap();
+        assert!(json.matches(br#"{"level":"error"}"#) && !json.matches(br#"{"level":"info"}"#));
+    }
+
+    #[test]
+    fn a_dot_in_a_line_filter_matches_a_newline_only_with_the_s_flag() {
+        let matches = |regex: &str, line: &str| {
+            filters(FilterOp::Matches, vec![Wanted::Text(regex.into())]).unwrap().matches(line.as_bytes())
+        };
+        assert!(matches("panic.*main", "panic: main") && !matches("panic.*main", "panic: x\n at main"));
+        assert!(matches("(?s)panic.*main", "panic: x\n at main") && !matches("(?s)panic.*main", "panic: x\n at other"));
+        assert!(!line_regex("panic.*main").unwrap().is_match("panic: x\n at main"));
+    }
+
+    /// Generates lines from a few templates, with numbers, words and quoted strings.
+    fn line() -> impl Strategy<Value = String> {
+        let (number, word) = (prop::sample::select(vec!["1", "12", "3", "a1", "1a"]), "[ab]{0,2}");
+        (0..4, number.clone(), number, word).prop_map(|(kind, one, other, word)| match kind {
+            0 => format!("ab {one}.{other} b"),
+            1 => format!("a {one}{word} \"a {other} {word}\" b"),
+            2 => format!("\"{word} /{one}\" {other}"),
+            _ => format!("{word} {one}"),
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn a_multi_substring_search_finds_lines_that_contain_any(
+            lines in prop::collection::vec(line(), 40..90),
+            parts in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>(), 1_usize..7), 1..14),
+            op in prop::sample::select(vec![FilterOp::Contains, FilterOp::NotContains]),
+        ) {
+            let part = |(line, from, length): &(prop::sample::Index, prop::sample::Index, usize)| {
+                let line = line.get(&lines);
+                let from = from.index(line.len());
+                line[from..(from + length).min(line.len())].to_owned()
+            };
+            let texts: Vec<String> = parts.iter().map(part).collect();
+            let filters = filters(op, texts.iter().map(|text| Wanted::Text(text.clone())).collect()).unwrap();
+            let passes = |line: &String| texts.iter().any(|text| line.contains(text)) == op.is_positive();
+            let expected: Vec<u32> = (0..).zip(&lines).filter(|(_, line)| passes(line)).map(|(row, _)| row).collect();
+            let all: Vec<u32> = (0..lines.len() as u32).collect();
+            let passing = passing(&filters, &lines.iter().map(String::as_str).collect::<Vec<_>>(), &all);
+            prop_assert_eq!(passing, expected, "{:?}", texts);
+        }
+
+        #[test]
+        fn a_block_search_agrees_with_matching_each_line(
+            lines in prop::collection::vec("[ab]{0,6}", 0..40),
+            chosen in prop::collection::vec(any::<bool>(), 40),
+            needle in "[ab]{1,3}",
+            other in "[ab]{0,2}",
+            op in prop::sample::select(vec![FilterOp::NotContains, FilterOp::Contains, FilterOp::Matches]),
+        ) {
+            let text = |text: &str| Wanted::Text(text.to_owned());
+            let filters = [
+                Stage::Filter(LineFilter { op: FilterOp::Contains, alternatives: vec![text(&needle)] }),
+                Stage::Filter(LineFilter { op, alternatives: vec![text(&other), text("abab")] }),
+            ];
+            let filters = LineFilters::new(&filters).unwrap();
+            let rows: Vec<u32> = (0..lines.len() as u32).filter(|row| chosen[*row as usize]).collect();
+            let expected: Vec<u32> = rows.iter().copied().filter(|row| {
+                let line = &lines[*row as usize];
+                let second = line.contains(&other) || line.contains("abab");
+                line.contains(&needle) && second == op.is_positive()
+            }).collect();
+            for row in &rows {
+                prop_assert_eq!(filters.matches(lines[*row as usize].as_bytes()), expected.contains(row));
+            }
+            prop_assert_eq!(passing(&filters, &lines.iter().map(String::as_str).collect::<Vec<_>>(), &rows), expected);
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Decides which streams a scan reads, and the earliest visible timestamp of each.
+//!
+//! Thousands of blocks share the same few streams, so the result is cached per stream. A shard interns stream labels, so the cache is keyed
+//! by their address. Addresses affect only the hit rate, never the result.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use millpond_base::limits::SCAN_STREAMS_CACHED;
+use millpond_base::retention::HiddenRecords;
+use millpond_block::records::RecordReader;
+use millpond_block::rows::{Stream, Summary};
+
+use crate::error::QueryError;
+use crate::filters::StreamPattern;
+use crate::plan::ShardRequest;
+use crate::tenant_label::with_tenant_label;
+
+/// A cache of one value per stream.
+#[derive(Debug)]
+pub(super) struct PerStreamCache<T>(BTreeMap<(usize, usize), (Stream, T)>);
+
+impl<T> Default for PerStreamCache<T> {
+    fn default() -> Self {
+        Self(BTreeMap::new())
+    }
+}
+
+impl<T: Clone> PerStreamCache<T> {
+    /// Returns the cached value for a stream, computing it with `find` if needed.
+    pub(super) fn get_or_insert_with(&mut self, stream: &Stream, find: impl FnOnce() -> T) -> T {
+        // The entry keeps the stream alive, so its address cannot be reused.
+        if let Some((_, known)) = self.0.get(&stream.address()) {
+            return known.clone();
+        }
+        if self.0.len() >= SCAN_STREAMS_CACHED {
+            self.0.clear();
+        }
+        let found = find();
+        self.0.insert(stream.address(), (stream.clone(), found.clone()));
+        found
+    }
+}
+
+/// A compiled rule for hiding records.
+#[derive(Debug)]
+struct HiddenPattern {
+    tenant: Option<String>,
+    streams: StreamPattern,
+    before: i64,
+}
+
+impl HiddenPattern {
+    fn new(hidden: &HiddenRecords) -> Result<Self, QueryError> {
+        let HiddenRecords { tenant, matchers, before } = hidden;
+        Ok(Self { tenant: tenant.clone(), streams: StreamPattern::new(matchers)?, before: *before })
+    }
+
+    fn matches(&self, stream: &Stream) -> bool {
+        self.tenant.as_deref().is_none_or(|tenant| *tenant == *stream.tenant) && self.streams.matches(&stream.labels)
+    }
+}
+
+/// Filters streams by tenant, selectors and hiding rules.
+#[derive(Debug)]
+pub(super) struct StreamFilter {
+    tenant: Option<String>,
+    /// A stream must match any of these. If empty, all streams match.
+    selectors: Vec<StreamPattern>,
+    hidden: Vec<HiddenPattern>,
+    cache: PerStreamCache<Option<i64>>,
+    labeler: TenantLabeler,
+}
+
+/// Adds the tenant label to streams, if the request asks for it.
+#[derive(Debug)]
+struct TenantLabeler(Option<PerStreamCache<Stream>>);
+
+impl TenantLabeler {
+    fn label<'s>(&mut self, stream: &'s Stream) -> Cow<'s, Stream> {
+        match &mut self.0 {
+            Some(known) => Cow::Owned(known.get_or_insert_with(stream, || with_tenant_label(stream))),
+            None => Cow::Borrowed(stream),
+        }
+    }
+}
+
+impl StreamFilter {
+    pub(super) fn new(request: &ShardRequest, selectors: Vec<StreamPattern>) -> Result<Self, QueryError> {
+        let hidden = request.hidden.iter().map(HiddenPattern::new).collect::<Result<_, _>>()?;
+        let labeler = TenantLabeler(request.tenant_label.then(PerStreamCache::default));
+        Ok(Self { tenant: request.tenant.clone(), selectors, hidden, cache: PerStreamCache::default(), labeler })
+    }
+
+    /// Returns a stored stream as the query sees it, with the tenant label if requested.
+    pub(super) fn as_queried<'s>(&mut self, stream: &'s Stream) -> Cow<'s, Stream> {
+        self.labeler.label(stream)
+    }
+
+    /// Applies `as_queried` to the streams of `records`.
+    pub(super) fn records_as_queried(&mut self, records: RecordReader) -> RecordReader {
+        if self.labeler.0.is_none() {
+            return records;
+        }
+        records.map_streams(|stream| self.as_queried(stream).into_owned())
+    }
+
+    /// Returns the earliest visible timestamp of a stored stream, or `None` if the stream is excluded.
+    pub(super) fn visible_from(&mut self, stream: &Stream) -> Option<i64> {
+        let Self { tenant, selectors, hidden, cache, labeler } = self;
+        cache.get_or_insert_with(stream, || {
+            let is_of = |tenants: &String| tenants.split('|').any(|tenant| *tenant == *stream.tenant);
+            let is_selected = |queried: &Stream| selectors.iter().any(|selector| selector.matches(&queried.labels));
+            let wanted =
+                tenant.as_ref().is_none_or(is_of) && (selectors.is_empty() || is_selected(&labeler.label(stream)));
+            // Match against the stored labels, so that a token sees the same streams however many tenants it queries.
+            let hiding = || hidden.iter().filter(|hidden| hidden.matches(stream)).map(|hidden| hidden.before);
+            // A stream that is hidden for all time is excluded entirely.
+            wanted.then(|| hiding().max().unwrap_or(i64::MIN)).filter(|from| *from < i64::MAX)
+        })
+    }
+
+    /// Returns true if the stream may have visible records within `span`.
+    pub(super) fn may_be_visible(&mut self, stream: &Stream, span: &Summary) -> bool {
+        self.visible_from(stream).is_some_and(|from| span.max_timestamp >= from)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use millpond_base::label::Labels;
+
+    #[test]
+    fn the_cache_computes_each_shared_stream_once() {
+        let stream = |value: &str| Stream { tenant: "t".into(), labels: Labels::new([("a", value)]) };
+        let (one, other) = (stream("1"), stream("2"));
+        let (mut known, mut request) = (PerStreamCache::default(), 0);
+        let mut of = |stream: &Stream| {
+            known.get_or_insert_with(stream, || {
+                request += 1;
+                stream.labels.hash()
+            })
+        };
+        for stream in [&one, &other, &one.clone(), &other.clone(), &one] {
+            assert_eq!(of(stream), stream.labels.hash());
+        }
+        assert_eq!(request, 2);
+    }
+
+    #[test]
+    fn the_cache_size_is_limited() {
+        let mut known = PerStreamCache::default();
+        for at in 0..SCAN_STREAMS_CACHED + 5 {
+            let stream = Stream { tenant: "t".into(), labels: Labels::new([("a", at.to_string())]) };
+            assert_eq!(known.get_or_insert_with(&stream, || at), at);
+        }
+        assert_eq!(known.0.len(), 5);
+    }
+}

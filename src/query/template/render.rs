@@ -1,0 +1,267 @@
+//! Renders a template for one record. Rendering always terminates, because loops are finite and total work is limited.
+
+use std::borrow::Cow;
+
+use regex_automata::meta::Regex;
+use regex_automata::util::captures::Captures;
+
+use super::TemplateContext;
+use super::dates::TemplateTime;
+use super::error::{TemplateErrorKind, TemplateError};
+use super::functions::{FunctionCall, text as text_of};
+use super::parser::{ConditionalArm, TemplateExpr, TemplateExprKind, TemplateNode, RegexUse, TemplateTree};
+use super::value::{TemplateOutput, TemplateValue, WorkAllowance};
+
+/// The control flow after a node.
+#[derive(Clone, Copy, PartialEq)]
+enum LoopFlow {
+    Next,
+    Break,
+    Continue,
+}
+
+struct Renderer<'r, 'a> {
+    context: &'r TemplateContext<'a>,
+    variables: Vec<TemplateValue<'r>>,
+    dot: TemplateValue<'r>,
+    out: TemplateOutput,
+    work: WorkAllowance,
+}
+
+pub(super) fn render<'r>(tree: &'r TemplateTree, context: &'r TemplateContext<'_>) -> Result<String, TemplateError> {
+    let mut variables = vec![TemplateValue::Nil; tree.variables];
+    variables[0] = TemplateValue::Labels;
+    let mut run = Renderer { context, variables, dot: TemplateValue::Labels, out: TemplateOutput::default(), work: WorkAllowance::new() };
+    run.nodes(&tree.nodes)?;
+    Ok(run.out.0)
+}
+
+impl<'r, 'a: 'r> Renderer<'r, 'a> {
+    fn nodes(&mut self, nodes: &'r [TemplateNode]) -> Result<LoopFlow, TemplateError> {
+        for node in nodes {
+            let flow = self.node(node)?;
+            if flow != LoopFlow::Next {
+                return Ok(flow);
+            }
+        }
+        Ok(LoopFlow::Next)
+    }
+
+    fn node(&mut self, node: &'r TemplateNode) -> Result<LoopFlow, TemplateError> {
+        match node {
+            TemplateNode::Text { at, text } => {
+                let pushed = self.work.spend(text.len() + WorkAllowance::STEP).and_then(|()| self.out.push(text));
+                pushed.map_err(|cause| TemplateError { at: *at, cause })?;
+            }
+            TemplateNode::Write(expr) => {
+                let value = self.value(expr)?;
+                value.write(&mut self.out).map_err(|cause| TemplateError { at: expr.at, cause })?;
+            }
+            TemplateNode::Set(variable, expr) => self.variables[*variable] = self.value(expr)?,
+            TemplateNode::Conditional { changes_dot, arms, otherwise } => return self.conditional(*changes_dot, arms, otherwise),
+            TemplateNode::Range { of, key, value, body, otherwise } => return self.range(of, (*key, *value), body, otherwise),
+            TemplateNode::Break => return Ok(LoopFlow::Break),
+            TemplateNode::Continue => return Ok(LoopFlow::Continue),
+        }
+        Ok(LoopFlow::Next)
+    }
+
+    fn conditional(&mut self, changes_dot: bool, arms: &'r [ConditionalArm], otherwise: &'r [TemplateNode]) -> Result<LoopFlow, TemplateError> {
+        for arm in arms {
+            let value = self.value(&arm.test)?;
+            let holds = value.is_true();
+            if let Some(variable) = arm.variable {
+                self.variables[variable] = value.clone();
+            }
+            if holds && changes_dot {
+                let outer = std::mem::replace(&mut self.dot, value);
+                let flow = self.nodes(&arm.body);
+                self.dot = outer;
+                return flow;
+            }
+            if holds {
+                return self.nodes(&arm.body);
+            }
+        }
+        self.nodes(otherwise)
+    }
+
+    fn range(
+        &mut self,
+        of: &'r TemplateExpr,
+        variables: (Option<usize>, Option<usize>),
+        body: &'r [TemplateNode],
+        otherwise: &'r [TemplateNode],
+    ) -> Result<LoopFlow, TemplateError> {
+        let over = self.value(of)?;
+        let count = match &over {
+            TemplateValue::List(list) => list.len(),
+            TemplateValue::Map(map) => map.len(),
+            TemplateValue::Int(count) => usize::try_from(*count).unwrap_or(0),
+            TemplateValue::Nil => 0,
+            TemplateValue::Bool(_) | TemplateValue::Float(_) | TemplateValue::Text(_) | TemplateValue::Time(_) | TemplateValue::Labels => {
+                let cause = TemplateErrorKind::Type { name: "range", expected: "list, map or int", found: over.kind() };
+                return Err(TemplateError { at: of.at, cause });
+            }
+        };
+        if count == 0 {
+            return self.nodes(otherwise);
+        }
+        let outer = self.dot.clone();
+        let mut entries = if let TemplateValue::Map(map) = &over { Some(map.iter()) } else { None };
+        for at in 0..count {
+            let index = TemplateValue::Int(at as i64);
+            let (key, value) = match (&over, &mut entries) {
+                (TemplateValue::List(list), _) => (index, list[at].clone()),
+                (_, Some(entries)) => {
+                    let (key, value) = entries.next().expect("`count` is the length of the map");
+                    (TemplateValue::text(key.clone()), value.clone())
+                }
+                (_, None) => (index.clone(), index),
+            };
+            let spent = self.work.spend(WorkAllowance::STEP + key.size() + value.size());
+            spent.map_err(|cause| TemplateError { at: of.at, cause })?;
+            for (variable, value) in [(variables.0, &key), (variables.1, &value)] {
+                if let Some(variable) = variable {
+                    self.variables[variable] = value.clone();
+                }
+            }
+            self.dot = value;
+            if self.nodes(body)? == LoopFlow::Break {
+                break;
+            }
+        }
+        self.dot = outer;
+        Ok(LoopFlow::Next)
+    }
+
+    /// Evaluates an expression and charges its work.
+    fn value(&mut self, expr: &'r TemplateExpr) -> Result<TemplateValue<'r>, TemplateError> {
+        let error_here = |cause| TemplateError { at: expr.at, cause };
+        let value = match &expr.kind {
+            TemplateExprKind::Nil => TemplateValue::Nil,
+            TemplateExprKind::Bool(value) => TemplateValue::Bool(*value),
+            TemplateExprKind::Int(number) => TemplateValue::Int(*number),
+            TemplateExprKind::Float(number) => TemplateValue::Float(*number),
+            TemplateExprKind::Text(text) => TemplateValue::text(text.as_str()),
+            TemplateExprKind::Dot => self.dot.clone(),
+            TemplateExprKind::Variable(variable) => self.variables[*variable].clone(),
+            TemplateExprKind::Line => TemplateValue::text(self.context.line),
+            TemplateExprKind::Timestamp => TemplateValue::Time(TemplateTime::from_nanos(self.context.timestamp)),
+            TemplateExprKind::Field(of, name) => {
+                let of = self.value(of)?;
+                self.field(&of, name).map_err(error_here)?
+            }
+            TemplateExprKind::And(parts) => return self.first_where(parts, false),
+            TemplateExprKind::Or(parts) => return self.first_where(parts, true),
+            TemplateExprKind::Call(function, args) => {
+                let args = self.values(args)?;
+                let mut call = FunctionCall { name: function.name, args: &args, work: &mut self.work };
+                (function.run)(&mut call).map_err(error_here)?
+            }
+            TemplateExprKind::Regex(usage, regex, args) => {
+                let args = self.values(args)?;
+                self.regex(*usage, regex, &args).map_err(error_here)?
+            }
+        };
+        let fits = TemplateOutput::default().check_capacity(value.size()).and_then(|()| self.work.spend(WorkAllowance::STEP + value.size()));
+        fits.map_err(error_here)?;
+        Ok(value)
+    }
+
+    fn values(&mut self, exprs: &'r [TemplateExpr]) -> Result<Vec<TemplateValue<'r>>, TemplateError> {
+        exprs.iter().map(|expr| self.value(expr)).collect()
+    }
+
+    /// Returns the first value whose truthiness equals `wanted`, or the last value.
+    fn first_where(&mut self, parts: &'r [TemplateExpr], wanted: bool) -> Result<TemplateValue<'r>, TemplateError> {
+        let mut found = TemplateValue::Nil;
+        for part in parts {
+            found = self.value(part)?;
+            if found.is_true() == wanted {
+                break;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns a label, which is empty if missing, or a field of a JSON object.
+    fn field(&self, of: &TemplateValue<'r>, name: &'r str) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+        match of {
+            TemplateValue::Labels => Ok(TemplateValue::text((self.context.lookup)(name).unwrap_or(""))),
+            TemplateValue::Map(map) => Ok(map.get(name).cloned().unwrap_or(TemplateValue::Nil)),
+            TemplateValue::Nil
+            | TemplateValue::Bool(_)
+            | TemplateValue::Int(_)
+            | TemplateValue::Float(_)
+            | TemplateValue::Text(_)
+            | TemplateValue::Time(_)
+            | TemplateValue::List(_) => Err(TemplateErrorKind::Field { name: name.to_owned(), found: of.kind() }),
+        }
+    }
+
+    fn regex(&mut self, usage: RegexUse, regex: &Regex, args: &[TemplateValue<'r>]) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+        let name = match usage {
+            RegexUse::Count => "count",
+            RegexUse::Replace => "regexReplaceAll",
+            RegexUse::ReplaceLiteral => "regexReplaceAllLiteral",
+        };
+        let text = text_of(name, &args[0])?;
+        let with = args.get(1).map_or(Ok(""), |with| text_of(name, with))?;
+        // A regex search may scan the text more than once to find the bounds of a match.
+        self.work.spend(text.len() * 4)?;
+        match usage {
+            RegexUse::Count => Ok(TemplateValue::Int(regex.find_iter(text).count() as i64)),
+            RegexUse::Replace => replaced(regex, text, |captures, out| expand(with, regex, captures, text, out)),
+            RegexUse::ReplaceLiteral => replaced(regex, text, |_, out| out.push(with)),
+        }
+    }
+}
+
+fn replaced<'r>(
+    regex: &Regex,
+    text: &str,
+    mut with: impl FnMut(&Captures, &mut TemplateOutput) -> Result<(), TemplateErrorKind>,
+) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    let mut out = TemplateOutput::default();
+    let mut last = 0;
+    for captures in regex.captures_iter(text) {
+        let found = captures.get_match().expect("captures_iter yields only matches");
+        out.push(&text[last..found.start()])?;
+        with(&captures, &mut out)?;
+        last = found.end();
+    }
+    out.push(&text[last..])?;
+    Ok(TemplateValue::Text(Cow::Owned(out.0)))
+}
+
+/// Expands a replacement string: `$1`, `${1}`, `$name`, `${name}`, and `$$` for a dollar sign. The longest possible name is used, and an
+/// unknown name expands to nothing.
+fn expand(with: &str, regex: &Regex, captures: &Captures, text: &str, out: &mut TemplateOutput) -> Result<(), TemplateErrorKind> {
+    let mut rest = with;
+    while let Some(start) = rest.find('$') {
+        out.push(&rest[..start])?;
+        let after = &rest[start + 1..];
+        if let Some(after) = after.strip_prefix('$') {
+            out.push("$")?;
+            rest = after;
+            continue;
+        }
+        let (inner, braced) = after.strip_prefix('{').map_or((after, false), |inner| (inner, true));
+        let length = inner.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(inner.len());
+        let (name, behind) = inner.split_at(length);
+        let behind = if braced { behind.strip_prefix('}') } else { Some(behind) };
+        let Some(behind) = behind.filter(|_| !name.is_empty()) else {
+            out.push("$")?;
+            rest = after;
+            continue;
+        };
+        let group = match name.parse::<usize>() {
+            Ok(group) => Some(group),
+            Err(_) => regex.group_info().to_index(regex_automata::PatternID::ZERO, name),
+        };
+        out.push(group.and_then(|group| captures.get_group(group)).map_or("", |span| &text[span.range()]))?;
+        rest = behind;
+    }
+    out.push(rest)
+}

@@ -1,0 +1,289 @@
+//! The disk side of snapshot transfer: describing the newest snapshot on the source, and installing a received one. This module does not
+//! know where the bytes come from or when to transfer.
+//!
+//! A file in transfer is stored in its shard's directory under its final name plus `.part`. Replica startup neither reads nor deletes such
+//! files. [`install`] renames them in this order: rename the segments, sync the directory, rename the snapshot that references them, sync
+//! the directory. A crash therefore leaves either the old state or the new one:
+//!
+//! - If a snapshot has its final name, so do all segments that it references.
+//! - An intact segment that the local snapshot references is never replaced with different bytes. Two replicas may encode the same records
+//!   differently. If the local segment is intact, it is kept and the new snapshot is rewritten to reference it.
+//!
+//! Segments that the new state does not reference are deleted when a replica starts from it. Older snapshots are deleted with the next
+//! snapshot.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use bytes::Bytes;
+use millpond_base::entry::{Position, SegmentMeta};
+use millpond_base::id::{Index, ShardId};
+use xxhash_rust::xxh3::Xxh3;
+
+use super::disk::{Disk, DiskFile, OpenMode, is_sync_due, remove_if_exists, remove_unless_leased};
+use super::repair::REPAIR_SUFFIX;
+use super::segment::shard_dir;
+use super::snapshot::{self, SnapshotError, failed};
+
+/// The suffix of a partially transferred file.
+pub const PART_SUFFIX: &str = ".part";
+
+const READ_BYTES: usize = 1 << 20;
+
+/// A source's description of its newest snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SnapshotDescription {
+    /// The last Raft entry in the snapshot.
+    pub position: Position,
+    /// The length and hash of the snapshot file.
+    pub file: FileChecksum,
+    /// The referenced segments, in offset order.
+    pub segments: Vec<SegmentMeta>,
+}
+
+/// A file's length and xxh3-128.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileChecksum {
+    pub bytes: u64,
+    pub hash: u128,
+}
+
+/// The contents of a shard's directory before a transfer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LocalFiles {
+    /// The length of each file, by name.
+    pub files: BTreeMap<String, u64>,
+    /// The segments that the newest intact local snapshot references.
+    pub segments: Vec<SegmentMeta>,
+}
+
+/// A fully received snapshot that is not installed yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReceivedSnapshot {
+    pub shard: ShardId,
+    /// The last Raft entry in the snapshot.
+    pub position: Position,
+    /// The segments that the received snapshot references.
+    pub segments: Vec<SegmentMeta>,
+    /// The files that still have the `.part` suffix. The others already have their final names.
+    pub part_files: BTreeSet<String>,
+    /// Local segments that are kept instead of the source's segments with the same names.
+    pub kept_segments: Vec<SegmentMeta>,
+}
+
+/// A snapshot that has been installed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InstalledSnapshot {
+    /// The last Raft entry in the snapshot.
+    pub position: Position,
+    /// The group's configuration at that entry, as encoded by the snapshot's writer.
+    pub conf: Bytes,
+}
+
+/// The result of [`install`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum InstallOutcome {
+    /// The snapshot is installed and durable.
+    Done(InstalledSnapshot),
+    /// The named file is missing. Nothing was changed.
+    MissingFile(String),
+    /// The snapshot is damaged or does not match its manifest. Nothing was changed.
+    Mismatch(String),
+}
+
+/// Describes a group's newest intact snapshot, if any. Reads the whole snapshot file.
+pub fn describe_newest(disk: &dyn Disk, shard: ShardId) -> Result<Option<SnapshotDescription>, SnapshotError> {
+    let Some(stored) = snapshot::latest(disk, shard)?.newest else { return Ok(None) };
+    let (position, segments) = (stored.snapshot.position, stored.snapshot.segments);
+    let file = checksum_file(disk, shard, &snapshot::name(position.index))?;
+    Ok(file.map(|file| SnapshotDescription { position, file, segments }))
+}
+
+/// Returns whether a snapshot file and all the given segments exist.
+pub fn all_files_exist(
+    disk: &dyn Disk,
+    shard: ShardId,
+    index: Index,
+    segments: &[SegmentMeta],
+) -> Result<bool, SnapshotError> {
+    let names = names(disk, shard)?;
+    Ok(names.contains(&snapshot::name(index)) && segments.iter().all(|meta| names.contains(&meta.name())))
+}
+
+/// Reads a chunk of a file. Returns `None` if the file does not exist or is too short.
+pub fn read_chunk(disk: &dyn Disk, path: &str, offset: u64, len: usize) -> Result<Option<Bytes>, SnapshotError> {
+    let file = match disk.open(path, OpenMode::Read) {
+        Ok(file) => file,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(failed("open", path)(error)),
+    };
+    let mut chunk = vec![0; len];
+    match file.read_at(offset, &mut chunk) {
+        Ok(()) => Ok(Some(chunk.into())),
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
+        Err(error) => Err(failed("read", path)(error)),
+    }
+}
+
+/// Lists a group's files and the segments of its newest snapshot.
+pub fn list_local(disk: &dyn Disk, shard: ShardId) -> Result<LocalFiles, SnapshotError> {
+    let dir = shard_dir(shard);
+    let mut files = BTreeMap::new();
+    for name in names(disk, shard)? {
+        let path = format!("{dir}/{name}");
+        let file = disk.open(&path, OpenMode::Read).map_err(failed("open", &path))?;
+        files.insert(name, file.len().map_err(failed("get the size of", &path))?);
+    }
+    let segments = snapshot::latest(disk, shard)?.newest.map_or_else(Vec::new, |stored| stored.snapshot.segments);
+    Ok(LocalFiles { files, segments })
+}
+
+/// Writes a chunk of a `.part` file at `offset`, first truncating any data beyond `offset`. At offset 0 the file is recreated, with space
+/// reserved for its final size `bytes`.
+///
+/// The file is not durable until [`checksum_file`] is called. It is synced periodically, so that the final sync is short.
+pub fn append(
+    disk: &dyn Disk,
+    shard: ShardId,
+    name: &str,
+    bytes: u64,
+    offset: u64,
+    chunk: &[u8],
+) -> Result<(), SnapshotError> {
+    let dir = shard_dir(shard);
+    let path = format!("{dir}/{name}{PART_SUFFIX}");
+    let file = if offset == 0 {
+        disk.create_dir(&dir).map_err(failed("create", &dir))?;
+        remove_if_exists(disk, &path).map_err(failed("remove", &path))?;
+        let file = disk.open(&path, OpenMode::CreateNew).map_err(failed("create", &path))?;
+        file.reserve(bytes).map_err(failed("reserve space for", &path))?;
+        file
+    } else {
+        disk.open(&path, OpenMode::ReadWrite).map_err(failed("open", &path))?
+    };
+    let len = file.len().map_err(failed("get the size of", &path))?;
+    if len < offset {
+        return Err(failed("append to", &path)(io::ErrorKind::UnexpectedEof.into()));
+    }
+    if len > offset {
+        file.set_len(offset).map_err(failed("truncate", &path))?;
+    }
+    file.write_at(offset, &[chunk]).map_err(failed("write", &path))?;
+    if is_sync_due(offset, chunk.len()) {
+        sync(disk, &*file, &path)?;
+    }
+    Ok(())
+}
+
+/// Syncs a `.part` file. Deletes it if the sync fails, because its content on disk is then unknown.
+fn sync(disk: &dyn Disk, file: &dyn DiskFile, path: &str) -> Result<(), SnapshotError> {
+    if let Err(error) = file.sync() {
+        remove_if_exists(disk, path).map_err(failed("remove", path))?;
+        return Err(failed("sync", path)(error));
+    }
+    Ok(())
+}
+
+/// Returns a file's length and hash, or `None` if it does not exist. If `name` ends in `.part`, the file is synced first.
+pub fn checksum_file(disk: &dyn Disk, shard: ShardId, name: &str) -> Result<Option<FileChecksum>, SnapshotError> {
+    let path = format!("{}/{name}", shard_dir(shard));
+    let copy = name.ends_with(PART_SUFFIX);
+    let file = match disk.open(&path, if copy { OpenMode::ReadWrite } else { OpenMode::Read }) {
+        Ok(file) => file,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(failed("open", &path)(error)),
+    };
+    if copy {
+        sync(disk, &*file, &path)?;
+    }
+    let bytes = file.len().map_err(failed("get the size of", &path))?;
+    let mut hash = Xxh3::new();
+    let mut chunk = vec![0; READ_BYTES.min(usize::try_from(bytes).unwrap_or(READ_BYTES))];
+    let mut at = 0;
+    while at < bytes {
+        let len = chunk.len().min(usize::try_from(bytes - at).unwrap_or(READ_BYTES));
+        file.read_at(at, &mut chunk[..len]).map_err(failed("read", &path))?;
+        hash.update(&chunk[..len]);
+        at += len as u64;
+    }
+    Ok(Some(FileChecksum { bytes, hash: hash.digest128() }))
+}
+
+/// Durably installs a fully received snapshot and deletes the leftovers of other transfers. The caller needs exclusive access to the
+/// directory. Segments that the snapshot does not reference are kept until the replica starts from it.
+pub fn install(disk: &dyn Disk, incoming: &ReceivedSnapshot) -> Result<InstallOutcome, SnapshotError> {
+    let (shard, index) = (incoming.shard, incoming.position.index);
+    let (dir, snapshot_name) = (shard_dir(shard), snapshot::name(index));
+    let current_name = |name: &str| {
+        if incoming.part_files.contains(name) { format!("{name}{PART_SUFFIX}") } else { name.to_owned() }
+    };
+    let names = names(disk, shard)?;
+    let needed = incoming.segments.iter().map(SegmentMeta::name).chain([snapshot_name.clone()]);
+    if let Some(lacking) = needed.map(|name| current_name(&name)).find(|name| !names.contains(name)) {
+        return Ok(InstallOutcome::MissingFile(lacking));
+    }
+    let read = snapshot::read_from(disk, format!("{dir}/{}", current_name(&snapshot_name)), shard, index);
+    let mut stored = match read {
+        Ok(stored) => stored,
+        Err(error @ SnapshotError::Damaged { .. }) => return Ok(InstallOutcome::Mismatch(error.to_string())),
+        Err(error) => return Err(error),
+    };
+    if stored.snapshot.position != incoming.position || stored.snapshot.segments != incoming.segments {
+        let why = format!("the received snapshot through index {index} does not match its manifest");
+        return Ok(InstallOutcome::Mismatch(why));
+    }
+    let rename_part = |name: &str| {
+        let (from, to) = (format!("{dir}/{name}{PART_SUFFIX}"), format!("{dir}/{name}"));
+        disk.rename(&from, &to).map_err(failed("rename", &from))
+    };
+    for name in incoming.part_files.iter().filter(|name| **name != snapshot_name) {
+        rename_part(name)?;
+    }
+    disk.sync_dir(&dir).map_err(failed("sync", &dir))?;
+    if !incoming.kept_segments.is_empty() {
+        let own: BTreeMap<String, &SegmentMeta> = incoming.kept_segments.iter().map(|meta| (meta.name(), meta)).collect();
+        for meta in &mut stored.snapshot.segments {
+            if let Some(own) = own.get(&meta.name()) {
+                *meta = **own;
+            }
+        }
+        snapshot::write(disk, &stored.snapshot, &stored.conf)?;
+    } else if incoming.part_files.contains(&snapshot_name) {
+        rename_part(&snapshot_name)?;
+        disk.sync_dir(&dir).map_err(failed("sync", &dir))?;
+    }
+    remove_part_files(disk, shard)?;
+    Ok(InstallOutcome::Done(InstalledSnapshot { position: incoming.position, conf: stored.conf }))
+}
+
+/// Deletes all files of a group whose replica was removed. Returns `false` if leased files remain for a later call.
+pub fn clear(disk: &dyn Disk, shard: ShardId) -> Result<bool, SnapshotError> {
+    let (dir, names_before) = (shard_dir(shard), names(disk, shard)?);
+    for name in &names_before {
+        let path = format!("{dir}/{name}");
+        remove_unless_leased(disk, &path).map_err(failed("remove", &path))?;
+    }
+    if !names_before.is_empty() {
+        disk.sync_dir(&dir).map_err(failed("sync", &dir))?;
+    }
+    Ok(names(disk, shard)?.is_empty())
+}
+
+/// Deletes the leftovers of unfinished transfers, except the scrubber's repair files, which it deletes itself.
+fn remove_part_files(disk: &dyn Disk, shard: ShardId) -> Result<(), SnapshotError> {
+    let dir = shard_dir(shard);
+    let repair_suffix = format!("{REPAIR_SUFFIX}{PART_SUFFIX}");
+    for name in names(disk, shard)?.iter().filter(|name| name.ends_with(PART_SUFFIX) && !name.ends_with(&repair_suffix)) {
+        let path = format!("{dir}/{name}");
+        remove_if_exists(disk, &path).map_err(failed("remove", &path))?;
+    }
+    Ok(())
+}
+
+fn names(disk: &dyn Disk, shard: ShardId) -> Result<BTreeSet<String>, SnapshotError> {
+    let dir = shard_dir(shard);
+    Ok(disk.list(&dir).map_err(failed("list", &dir))?.into_iter().collect())
+}
+
+#[cfg(test)]
+pub(crate) mod tests;
