@@ -87,7 +87,7 @@ pub fn prepare(
         }
         SubmissionContent::Restored { key } => return prepare_restored(body, key, rules, reservation),
     };
-    let body = inflate(kind, encoding, body, &mut |more| reservation.grow(more as u64))?;
+    let body = decompress_body(kind, encoding, body, &mut |more| reservation.grow(more as u64))?;
     let DecodedRequest { streams, refusals, accepted, bytes_accepted, every_record_timed, decisions_hash, keyed, items } =
         decode(kind, &body, acceptance, &preset)?;
     if !partial && !refusals.is_empty() {

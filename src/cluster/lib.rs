@@ -82,10 +82,10 @@ pub struct ClusterState {
     /// Voting or joining replicas whose data directory is lost.
     lost: BTreeSet<ReplicaId>,
     /// Omitted at the first cluster version, whose nodes cannot decode this field.
-    #[serde(default = "first_level", skip_serializing_if = "is_first_level")]
+    #[serde(default = "first_cluster_version", skip_serializing_if = "is_first_cluster_version")]
     level: ClusterVersion,
     /// Omitted if empty, which it always is below [`ClusterVersion::ACCESS`].
-    #[serde(default, skip_serializing_if = "Access::is_empty")]
+    #[serde(default, skip_serializing_if = "AccessState::is_empty")]
     access: AccessState,
 }
 

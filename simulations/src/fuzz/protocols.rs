@@ -204,7 +204,7 @@ pub(super) fn run(mutator: &mut Mutator, dialect: WireProtocol, corpus: &[Vec<u8
         kind = siblings.iter().find(|(of, _)| *of == kind && mutator.one_in(10)).map_or(kind, |(_, sibling)| *sibling);
     }
     current_input.input(if is_whole { "unmodified" } else { "mutated" }, &body);
-    let Ok(body) = inflate(kind, ContentEncoding::Identity, body.into(), &mut |_| true) else { return Ok(false) };
+    let Ok(body) = decompress_body(kind, ContentEncoding::Identity, body.into(), &mut |_| true) else { return Ok(false) };
     if is_whole {
         check_round_trip(kind, &body, &samples)?;
     }

@@ -276,12 +276,12 @@ pub(super) fn run(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut
         current_input.input("mutated encoding", &sent);
     } else {
         current_input.input(name, &sent);
-        let read = inflate(kind, encoding, sent.clone().into(), &mut |_| true);
+        let read = decompress_body(kind, encoding, sent.clone().into(), &mut |_| true);
         if read.as_ref().is_ok_and(|read| *read != body) || (read.is_err() && !body.is_empty()) {
             return Err(format!("the body decompressed to {read:?}, expected {:?}", body.escape_ascii().to_string()));
         }
     }
-    let Ok(decompressed) = inflate(kind, encoding, sent.clone().into(), &mut |_| true) else { return Ok(false) };
+    let Ok(decompressed) = decompress_body(kind, encoding, sent.clone().into(), &mut |_| true) else { return Ok(false) };
     if decompressed.len() > REQUEST_DECOMPRESSED_BYTES_MAX {
         return Err(format!("{} bytes decompressed to {}, which exceeds the limit", sent.len(), decompressed.len()));
     }

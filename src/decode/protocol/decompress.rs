@@ -50,7 +50,7 @@ pub type ReserveMemory<'a> = &'a mut dyn FnMut(usize) -> bool;
 ///
 /// # Errors
 /// If the body is corrupt, exceeds the decompressed size limit, or needs more memory than `reserve_memory` grants.
-pub fn inflate(kind: BodyKind, encoding: ContentEncoding, body: Bytes, reserve_memory: ReserveMemory<'_>) -> Result<Bytes, ProtocolError> {
+pub fn decompress_body(kind: BodyKind, encoding: ContentEncoding, body: Bytes, reserve_memory: ReserveMemory<'_>) -> Result<Bytes, ProtocolError> {
     let (encoding, body) = if kind == BodyKind::OtlpGrpc { grpc(encoding, &body)? } else { (encoding, body) };
     let body = match encoding {
         ContentEncoding::Identity | ContentEncoding::Snappy if body.len() > REQUEST_DECOMPRESSED_BYTES_MAX => return Err(TOO_LARGE),
@@ -236,8 +236,8 @@ mod tests {
 
     use super::*;
 
-    fn decompress_all(kind: BodyKind, encoding: ContentEncoding, body: Bytes) -> Result<Bytes, ProtocolError> {
-        super::inflate(kind, encoding, body, &mut |_| true)
+    fn decompress_unlimited(kind: BodyKind, encoding: ContentEncoding, body: Bytes) -> Result<Bytes, ProtocolError> {
+        decompress_body(kind, encoding, body, &mut |_| true)
     }
 
     const ENCODINGS: [ContentEncoding; 4] = [ContentEncoding::Identity, ContentEncoding::Gzip, ContentEncoding::Deflate, ContentEncoding::Zstd];
@@ -273,21 +273,21 @@ mod tests {
         #[test]
         fn every_encoding_round_trips(body in proptest::collection::vec(any::<u8>(), 0..4096)) {
             for encoding in ENCODINGS {
-                prop_assert_eq!(&decompress_all(BodyKind::Json, encoding, compress(encoding, &body)).unwrap()[..], &body[..]);
+                prop_assert_eq!(&decompress_unlimited(BodyKind::Json, encoding, compress(encoding, &body)).unwrap()[..], &body[..]);
                 let block = snap::raw::Encoder::new().compress_vec(&body).unwrap();
                 let sent = compress(encoding, &block);
-                prop_assert_eq!(&decompress_all(BodyKind::LokiProtobuf, encoding, sent).unwrap()[..], &body[..]);
+                prop_assert_eq!(&decompress_unlimited(BodyKind::LokiProtobuf, encoding, sent).unwrap()[..], &body[..]);
             }
             let mut encoder = ZlibEncoder::new(Vec::new(), Compression::fast());
             encoder.write_all(&body).unwrap();
             let sent = encoder.finish().unwrap().into();
-            prop_assert_eq!(&decompress_all(BodyKind::Json, ContentEncoding::Deflate, sent).unwrap()[..], &body[..]);
+            prop_assert_eq!(&decompress_unlimited(BodyKind::Json, ContentEncoding::Deflate, sent).unwrap()[..], &body[..]);
         }
 
         #[test]
         fn snappy_block_and_stream_formats_round_trip(body in "[a-c]{0,200}|[ -~]{0,200}|.{0,2000}") {
             for sent in [compress(ContentEncoding::Snappy, body.as_bytes()), framed(body.as_bytes())] {
-                prop_assert_eq!(decompress_all(BodyKind::Records, ContentEncoding::Snappy, sent).unwrap(), body.as_bytes());
+                prop_assert_eq!(decompress_unlimited(BodyKind::Records, ContentEncoding::Snappy, sent).unwrap(), body.as_bytes());
             }
         }
 
@@ -295,7 +295,7 @@ mod tests {
         fn arbitrary_bytes_never_panic(body in proptest::collection::vec(any::<u8>(), 0..512)) {
             for encoding in ENCODINGS.into_iter().chain([ContentEncoding::Snappy]) {
                 for kind in [BodyKind::Json, BodyKind::LokiProtobuf] {
-                    let _ = decompress_all(kind, encoding, body.clone().into());
+                    let _ = decompress_unlimited(kind, encoding, body.clone().into());
                 }
             }
         }
@@ -305,7 +305,7 @@ mod tests {
             for encoding in [ContentEncoding::Gzip, ContentEncoding::Deflate, ContentEncoding::Zstd] {
                 let whole = compress(encoding, &body);
                 let kept = whole.len().saturating_sub(cut).max(1);
-                prop_assert!(decompress_all(BodyKind::Json, encoding, whole.slice(..kept)).is_err());
+                prop_assert!(decompress_unlimited(BodyKind::Json, encoding, whole.slice(..kept)).is_err());
             }
         }
     }
@@ -315,7 +315,7 @@ mod tests {
         let push = b"\x0a\x09\x0a\x07{a=\"b\"}";
         let block = compress(ContentEncoding::Snappy, push);
         for sent in [framed(push), framed(&block), compress(ContentEncoding::Snappy, &block), block] {
-            assert_eq!(decompress_all(BodyKind::LokiProtobuf, ContentEncoding::Snappy, sent).unwrap(), &push[..]);
+            assert_eq!(decompress_unlimited(BodyKind::LokiProtobuf, ContentEncoding::Snappy, sent).unwrap(), &push[..]);
         }
     }
 
@@ -333,23 +333,23 @@ mod tests {
             declares_too_much.as_bytes(),
         ];
         for body in bodies {
-            assert!(decompress_all(BodyKind::Records, ContentEncoding::Snappy, Bytes::copy_from_slice(body)).unwrap() == body);
+            assert!(decompress_unlimited(BodyKind::Records, ContentEncoding::Snappy, Bytes::copy_from_slice(body)).unwrap() == body);
         }
     }
 
     #[test]
     fn truncated_snappy_stream_is_rejected() {
         let whole = framed(b"one line\nand another\n");
-        let refused = decompress_all(BodyKind::Records, ContentEncoding::Snappy, whole.slice(..whole.len() - 1)).unwrap_err();
+        let refused = decompress_unlimited(BodyKind::Records, ContentEncoding::Snappy, whole.slice(..whole.len() - 1)).unwrap_err();
         assert!(matches!(refused, ProtocolError::Corrupt { .. }), "{refused}");
     }
 
     #[test]
     fn decompression_bombs_are_rejected_as_too_large() {
         let zeros = vec![0; REQUEST_DECOMPRESSED_BYTES_MAX + 1];
-        assert_eq!(decompress_all(BodyKind::Json, ContentEncoding::Snappy, framed(&zeros)), Err(TOO_LARGE));
+        assert_eq!(decompress_unlimited(BodyKind::Json, ContentEncoding::Snappy, framed(&zeros)), Err(TOO_LARGE));
         for encoding in [ContentEncoding::Gzip, ContentEncoding::Deflate, ContentEncoding::Zstd, ContentEncoding::Snappy] {
-            let refused = decompress_all(BodyKind::Json, encoding, compress(encoding, &zeros)).unwrap_err();
+            let refused = decompress_unlimited(BodyKind::Json, encoding, compress(encoding, &zeros)).unwrap_err();
             assert!(matches!(refused, ProtocolError::TooLarge { .. }), "{encoding:?}: {refused}");
         }
     }
@@ -360,7 +360,7 @@ mod tests {
         for encoding in [ContentEncoding::Gzip, ContentEncoding::Deflate, ContentEncoding::Zstd] {
             let sent = compress(encoding, trace.as_bytes());
             assert!(sent.len() * 100 < trace.len(), "{encoding:?}");
-            assert_eq!(decompress_all(BodyKind::Json, encoding, sent).unwrap(), trace.as_bytes(), "{encoding:?}");
+            assert_eq!(decompress_unlimited(BodyKind::Json, encoding, sent).unwrap(), trace.as_bytes(), "{encoding:?}");
         }
     }
 
@@ -378,7 +378,7 @@ mod tests {
         ] {
             let reserve_memory = |left: usize| {
                 let mut left = left;
-                super::inflate(kind, encoding, sent.clone(), &mut |more| {
+                decompress_body(kind, encoding, sent.clone(), &mut |more| {
                     let fits = more <= left;
                     left -= if fits { more } else { 0 };
                     fits
@@ -392,7 +392,7 @@ mod tests {
     #[test]
     fn snappy_header_with_an_excessive_length_is_rejected() {
         let claims_4_gib = Bytes::from_static(&[0xff, 0xff, 0xff, 0xff, 0x0f, 0x00]);
-        let refused = decompress_all(BodyKind::LokiProtobuf, ContentEncoding::Identity, claims_4_gib).unwrap_err();
+        let refused = decompress_unlimited(BodyKind::LokiProtobuf, ContentEncoding::Identity, claims_4_gib).unwrap_err();
         assert!(matches!(refused, ProtocolError::TooLarge { .. }), "{refused}");
     }
 
@@ -402,9 +402,9 @@ mod tests {
         encoder.window_log(27).unwrap();
         encoder.write_all(&vec![1; 4 << 20]).unwrap();
         let wide = encoder.finish().unwrap();
-        assert!(decompress_all(BodyKind::Json, ContentEncoding::Zstd, wide.into()).is_err());
+        assert!(decompress_unlimited(BodyKind::Json, ContentEncoding::Zstd, wide.into()).is_err());
         let oversized = zstd::bulk::compress(&vec![0; 65 << 20], 1).unwrap();
-        let refused = decompress_all(BodyKind::Json, ContentEncoding::Zstd, oversized.into()).unwrap_err();
+        let refused = decompress_unlimited(BodyKind::Json, ContentEncoding::Zstd, oversized.into()).unwrap_err();
         assert!(matches!(refused, ProtocolError::TooLarge { .. }), "{refused}");
     }
 
@@ -412,7 +412,7 @@ mod tests {
     fn trailing_data_after_a_deflate_stream_is_rejected() {
         let mut body = compress(ContentEncoding::Deflate, b"hello").to_vec();
         body.push(0);
-        assert!(decompress_all(BodyKind::Json, ContentEncoding::Deflate, body.into()).is_err());
+        assert!(decompress_unlimited(BodyKind::Json, ContentEncoding::Deflate, body.into()).is_err());
     }
 
     #[test]

@@ -19,7 +19,7 @@ use millpond_base::record::Text;
 
 use super::document::{self, each_document, take_time};
 use super::collector::RecordCollector;
-use super::{BodyKind, ContentEncoding, Framer, Framing, ProtocolError, RejectionReason, decompress, validate};
+use super::{BodyKind, ContentEncoding, Framer, Framing, ProtocolError, RejectionReason, decompress_body, validate};
 use crate::json::Document;
 use crate::normalize::RawRecord;
 
@@ -120,7 +120,7 @@ impl GelfReassembler {
         };
         let mut left = READ_BYTES_MAX;
         let mut reserve_memory = |more| left.checked_sub(more).map(|rest| left = rest).is_some();
-        match inflate(BodyKind::Gelf, encoding, whole.into(), &mut reserve_memory) {
+        match decompress_body(BodyKind::Gelf, encoding, whole.into(), &mut reserve_memory) {
             Err(ProtocolError::OutOfMemory) => {
                 Err(ProtocolError::TooLarge { what: "bytes in a message", bound: READ_BYTES_MAX })
             }

@@ -1,4 +1,4 @@
-//! Decodes ingest requests into records. `inflate` decompresses a body, and `decode` parses it and validates each record against `limits`.
+//! Decodes ingest requests into records. `decompress_body` decompresses a body, and `decode` parses it and validates each record against `limits`.
 //!
 //! An unreadable body is a [`ProtocolError`]. In a Loki push or on the native route, a record that exceeds a limit is rejected with a
 //! [`RecordRejection`], and the other records are accepted. Senders of other protocols cannot handle rejections, so their records get a [`Repair`].
@@ -40,7 +40,7 @@ pub use self::elasticsearch::{BulkAction, BulkOutcome, BulkItem};
 pub use self::framing::{Framer, Framing};
 use self::collector::RecordCollector;
 pub use self::gelf::GelfReassembler;
-pub use self::decompress::{ContentEncoding, ReserveMemory, inflate};
+pub use self::decompress::{ContentEncoding, ReserveMemory, decompress_body};
 use self::validate::RecordValidator;
 pub use self::label_text::{LabelTextError, parse_labels};
 pub use self::options::{DecodeOptions, TimeSettings};
@@ -490,7 +490,7 @@ impl ProtocolError {
     }
 }
 
-/// Decodes a body returned by [`inflate`]. Lines that need no unescaping are slices of the body.
+/// Decodes a body returned by [`decompress_body`]. Lines that need no unescaping are slices of the body.
 pub fn decode(kind: BodyKind, body: &Bytes, bounds: &TimestampBounds, options: &DecodeOptions) -> Result<DecodedRequest, ProtocolError> {
     let (mut collector, mut items) = (RecordCollector::new(bounds, options), Vec::new());
     match kind {

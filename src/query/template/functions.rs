@@ -84,10 +84,10 @@ pub(super) fn lookup(name: &str) -> Option<&'static TemplateFunction> {
 const ANY: usize = usize::MAX;
 
 macro_rules! functions {
-    ($($name:literal $least:literal $most:tt $run:path,)*) => {
+    ($($name:literal $min_args:literal $max_args:tt $run:path,)*) => {
         /// All template functions.
-        pub(super) static FUNCTIONS: &[Function] =
-            &[$(Function { name: $name, least: $least, most: $most, run: $run }),*];
+        pub(super) static FUNCTIONS: &[TemplateFunction] =
+            &[$(TemplateFunction { name: $name, min_args: $min_args, max_args: $max_args, run: $run }),*];
     };
 }
 

@@ -163,7 +163,7 @@ fn a_mismatched_replacement_is_not_installed() {
         assert_eq!(disk.paths(PART_SUFFIX), Vec::<String>::new());
     }
     fetch_replacement(&peer, &disk, &theirs[1].name()).unwrap();
-    assert!(disk.flip_bit(&format!("{}{COPY}{PART_SUFFIX}", path_of(&ours[1])), 9, 1));
+    assert!(disk.flip_bit(&format!("{}{REPAIR_SUFFIX}{PART_SUFFIX}", path_of(&ours[1])), 9, 1));
     assert!(matches!(install_segments(&disk, SHARD, &theirs[1..2]).unwrap(), RepairOutcome::Rejected(_)));
     repair_segment(&disk, &peer, &theirs[1]).unwrap();
     assert_eq!(contents(&disk)[1], content(1, 2));

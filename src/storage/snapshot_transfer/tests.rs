@@ -74,7 +74,7 @@ fn transfer(
         let (header, tail) = bytes.split_at(bytes.len() / 3);
         append(to, SHARD, name, bytes.len() as u64, 0, header)?;
         append(to, SHARD, name, bytes.len() as u64, header.len() as u64, tail)?;
-        let measured = checksum_file(to, SHARD, &format!("{name}{PART}"))?;
+        let measured = checksum_file(to, SHARD, &format!("{name}{PART_SUFFIX}"))?;
         assert_eq!(measured, checksum_file(from, SHARD, name).unwrap());
     }
     let (position, segments) = (newest.position, newest.segments);
@@ -122,7 +122,7 @@ fn an_incomplete_or_mismatched_transfer_changes_nothing() {
     let mut newer = incoming.clone();
     newer.position.term = Term(3);
     assert!(matches!(install(&target, &newer).unwrap(), InstallOutcome::Mismatch(_)));
-    let part = format!("{}{PART}", snapshot::path(SHARD, Index(40)));
+    let part = format!("{}{PART_SUFFIX}", snapshot::path(SHARD, Index(40)));
     target.flip_bit(&part, 0, 1);
     assert!(matches!(install(&target, &incoming).unwrap(), InstallOutcome::Mismatch(_)));
     assert_eq!(list_local(&target, SHARD).unwrap(), before);
