@@ -17,7 +17,7 @@ use millpond::protocol::{BodyKind, ContentEncoding, DecodeOptions, ProtocolError
 use serde_json::json;
 
 use crate::env::Env;
-use crate::ingest::{SubmissionContent, IngestAdmission, RetryDetection, IngestStatus};
+use crate::ingest::{IngestAdmission, IngestStatus, RetryDetection, SubmissionContent};
 use crate::supervision::{Actor, ActorError, Address, SelfRef};
 
 /// A response extension that describes what the request did, or why it did nothing.

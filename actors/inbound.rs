@@ -10,11 +10,11 @@ use millpond::id::{BootId, ClusterVersion, NodeId, ShardId};
 use millpond::link::{Fault, FaultCode, Method};
 use tokio::sync::watch;
 
-use crate::links::{RpcResponder, Inbound, PeerState};
+use crate::context::NodeContext;
+use crate::links::{Inbound, PeerState, RpcResponder};
 use crate::messages::ReplicaMessage;
 use crate::metadata::{self, DecodedHello, Handshake, MetadataMessage};
 use crate::shards;
-use crate::context::NodeContext;
 use crate::supervision::Address;
 
 /// A request from a peer.

@@ -12,6 +12,8 @@ use tokio::sync::watch;
 
 use crate::audit::Audit;
 use crate::backup::Backups;
+use crate::context::NodeContext;
+use crate::context::registry::SharedRegistry;
 use crate::issuers::Issuers;
 use crate::listeners::http::auth::Authenticator;
 use crate::listeners::http::server::listener::ListenerSockets;
@@ -21,9 +23,7 @@ use crate::metadata::placer::transfer_all_leaderships;
 use crate::query::QueryAdmission;
 use crate::services::metadata::MetadataHandle;
 use crate::services::{self, Service, ServiceTable};
-use crate::context::NodeContext;
-use crate::context::registry::SharedRegistry;
-use crate::supervision::{ActorError, RootExit, ROOT, Root, SupervisorActor, spawn_root};
+use crate::supervision::{ActorError, ROOT, Root, RootExit, SupervisorActor, spawn_root};
 use crate::transport::Transport;
 
 /// The resources that boot opens and hands to the services.

@@ -16,14 +16,14 @@ use millpond::id::{Incarnation, Index, ReplicaId, ShardId};
 use millpond::limits;
 use millpond::shard::Command;
 use millpond::storage::error::StorageError;
-use millpond::storage::wal::{RaftLogOp, WalSpace, Wal};
+use millpond::storage::wal::{RaftLogOp, Wal, WalSpace};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::time::Instant;
 
-use crate::state::{NodeState, DiskSpace};
-use crate::env::{ExitReason, Env, Pool};
+use crate::env::{Env, ExitReason, Pool};
 use crate::messages::ReplicaMessage;
 use crate::metrics::{DurationHistogram, MetricSet, Metrics, OptionalGauge};
+use crate::state::{DiskSpace, NodeState};
 use crate::supervision::{Actor, ActorError, SelfRef};
 
 /// The approximate overhead of a WAL record, in addition to its payload.
@@ -138,7 +138,17 @@ impl Actor for WalWriter {
         let (waiting, deferred, newest) = (VecDeque::new(), VecDeque::new(), BTreeMap::new());
         let (retry_scheduled, needs_space_check) = (false, false);
         let wal = Some(wal);
-        Ok(WalWriterState { wal, waiting, deferred, retry_scheduled, needs_space_check, newest, env, node_state, metrics })
+        Ok(WalWriterState {
+            wal,
+            waiting,
+            deferred,
+            retry_scheduled,
+            needs_space_check,
+            newest,
+            env,
+            node_state,
+            metrics,
+        })
     }
 
     async fn handle(
@@ -281,7 +291,9 @@ fn shard_of(message: &WalWriterMessage) -> Option<ShardId> {
 
 /// Returns the approximate number of bytes that a message adds to a group commit.
 fn estimated_bytes(message: &WalWriterMessage) -> usize {
-    let WalWriterMessage::Persist { op: RaftLogOp::Append { entries, .. }, .. } = message else { return RECORD_OVERHEAD_BYTES };
+    let WalWriterMessage::Persist { op: RaftLogOp::Append { entries, .. }, .. } = message else {
+        return RECORD_OVERHEAD_BYTES;
+    };
     entries.iter().map(|entry| entry.payload.len() + RECORD_OVERHEAD_BYTES).sum::<usize>() + RECORD_OVERHEAD_BYTES
 }
 

@@ -24,12 +24,12 @@ use crate::class::ErrorClass;
 use crate::id::NodeId;
 use crate::limits;
 
-pub use access::{CertificateGrant, ClaimGrant, ClaimValue, JwtIssuer, JwtAlgorithm};
+pub use access::{CertificateGrant, ClaimGrant, ClaimValue, JwtAlgorithm, JwtIssuer};
 pub use listeners::{ListenerConfig, ListenerProtocol};
 pub use origin::{Authority, Host, Origin};
 pub use retention::{RetentionFile, RetentionRuleConfig, RetentionSettings, Selector};
 pub use tls::{TlsFile, TlsMode, TlsSettings};
-pub use values::{ByteSize, Cookie, HostPort, Name, ConfigDuration, StoreLocation, StoreUrl};
+pub use values::{ByteSize, ConfigDuration, Cookie, HostPort, Name, StoreLocation, StoreUrl};
 
 /// An invalid configuration. Every message names the file and the problem.
 #[derive(Debug, thiserror::Error)]
@@ -513,7 +513,8 @@ impl ClusterSettings {
 
     /// Returns one hash of all settings, for display: XXH3-64 of one `key=hash` line per setting.
     pub fn fingerprint(&self) -> u64 {
-        let lines = self.setting_hashes().into_iter().map(|SettingHash { key, hash, .. }| format!("{key}={hash:016x}\n"));
+        let lines =
+            self.setting_hashes().into_iter().map(|SettingHash { key, hash, .. }| format!("{key}={hash:016x}\n"));
         xxh3_64(lines.collect::<String>().as_bytes())
     }
 
@@ -577,7 +578,8 @@ impl NodeFile {
         let only = |mode: fn(&TlsSettings) -> TlsMode| tls.as_ref().is_some_and(|tls| mode(tls) == TlsMode::Only);
         let allows_remote = insecure || authentication && only(|tls| tls.clients);
         let http = bind_address(file, "http", self.http, &member.http, allows_remote)?;
-        let secured = listeners::NodeSecurity { allows_remote, authentication: authentication, tls: only(|tls| tls.clients) };
+        let secured =
+            listeners::NodeSecurity { allows_remote, authentication: authentication, tls: only(|tls| tls.clients) };
         listeners::check(file, &self.listeners, secured)?;
         let peer = match cluster.nodes.len() {
             1 => None,
@@ -638,7 +640,8 @@ impl LimitsFile {
         let connections = self.connections_max.unwrap_or(limits::CONNECTIONS_MAX as u64);
         let queries = self.queries_running_max.unwrap_or(limits::QUERIES_RUNNING_MAX as u64);
         let (warn, refuse) = limits::DISK_PERCENT;
-        let refuse = check_range(file, "limits.disk_refuse_percent", self.disk_refuse_percent.unwrap_or(refuse), 1, 100)?;
+        let refuse =
+            check_range(file, "limits.disk_refuse_percent", self.disk_refuse_percent.unwrap_or(refuse), 1, 100)?;
         let warn = self.disk_warn_percent.unwrap_or(warn.min(refuse));
         Ok(NodeLimits {
             wal_segment_bytes: ByteSize(segment),

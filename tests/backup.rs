@@ -14,7 +14,7 @@ use s3s::auth::SimpleAuth;
 use s3s::service::S3ServiceBuilder;
 use tokio::net::TcpListener;
 
-use crate::harness::{Load, MILLPOND, Producers, WAIT_TIMEOUT, TestCluster, files, wait_until};
+use crate::harness::{Load, MILLPOND, Producers, TestCluster, WAIT_TIMEOUT, files, wait_until};
 
 /// The longest line that ingest accepts.
 const LINE_BYTES: usize = 256 << 10;
@@ -413,7 +413,8 @@ async fn scheduled_backups_keep_the_newest_and_continue_after_a_leader_change() 
     let backup_dir = tempfile::tempdir().unwrap();
     let mut world = TestCluster::prepare(3, "");
     let mut cluster = fs::OpenOptions::new().append(true).open(world.dir.path().join("cluster.toml")).unwrap();
-    writeln!(cluster, "\n[backup]\nurl = \"file://{}\"\nevery = \"2s\"\nkeep = 2", backup_dir.path().display()).unwrap();
+    writeln!(cluster, "\n[backup]\nurl = \"file://{}\"\nevery = \"2s\"\nkeep = 2", backup_dir.path().display())
+        .unwrap();
     drop(cluster);
     world.start_all().await;
     world.store(1, r#"{service_name="one"}"#, &["kept".to_owned()]).await;
@@ -492,13 +493,19 @@ async fn a_secured_cluster_is_restored_with_its_limits_and_with_its_tokens_only_
     as_admin(&new, &["tenant", "set", "acme", "--retention", "1d"]).await;
     wait_for_audit_record(&new, "/api/v1/tenants").await;
     let (succeeded, output_text) = run_secured(&new, "", &restore(&[])).await;
-    assert!(!succeeded && output_text.contains("a different retention in this cluster than in the backup: acme"), "{output_text}");
+    assert!(
+        !succeeded && output_text.contains("a different retention in this cluster than in the backup: acme"),
+        "{output_text}"
+    );
     as_admin(&new, &["tenant", "clear", "acme"]).await;
     let (succeeded, output_text) = run_secured(&new, &bound, &restore(&["--tokens"])).await;
     assert!(!succeeded && output_text.contains("403"), "an admin of one tenant must not restore: {output_text}");
 
     let output_text = as_admin(&new, &restore(&[])).await;
-    assert!(output_text.contains("limits of 1 tenant: acme") && output_text.contains("skipped 2 tokens (reader, taken)"), "{output_text}");
+    assert!(
+        output_text.contains("limits of 1 tenant: acme") && output_text.contains("skipped 2 tokens (reader, taken)"),
+        "{output_text}"
+    );
     assert_eq!(as_admin(&new, &["tenant", "list"]).await, as_admin(&old, &["tenant", "list"]).await);
     let query = ["query", r#"{app="shop"}"#, "--raw", "--tenant", "acme"];
     let found = as_admin(&new, &query).await;
@@ -506,7 +513,10 @@ async fn a_secured_cluster_is_restored_with_its_limits_and_with_its_tokens_only_
     assert!(!run_secured(&new, &reader, &query).await.0);
 
     let output_text = as_admin(&new, &restore(&["--tokens"])).await;
-    assert!(output_text.contains("restored 1 token: reader") && output_text.contains("skipped token taken"), "{output_text}");
+    assert!(
+        output_text.contains("restored 1 token: reader") && output_text.contains("skipped token taken"),
+        "{output_text}"
+    );
     assert!(run_secured(&new, &reader, &query).await.1.contains("recent"));
     assert!(!run_secured(&new, &namesake, &query).await.0);
     as_admin(&new, &["token", "revoke", "reader"]).await;
@@ -518,7 +528,8 @@ async fn a_secured_cluster_is_restored_with_its_limits_and_with_its_tokens_only_
 
     // Rewrite the manifest as an earlier build would have written it.
     let file = only_file(&old.dir.path().join("backups/backups"), ".json");
-    let manifest = BackupManifest::decode(file.file_stem().unwrap().to_str().unwrap(), &fs::read(&file).unwrap()).unwrap();
+    let manifest =
+        BackupManifest::decode(file.file_stem().unwrap().to_str().unwrap(), &fs::read(&file).unwrap()).unwrap();
     fs::write(&file, manifest.encode()).unwrap();
     let output_text = as_admin(&new, &restore(&["--tokens"])).await;
     assert!(output_text.contains("did not save tokens or tenant limits"), "{output_text}");

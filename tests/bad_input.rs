@@ -87,7 +87,8 @@ async fn oversized_bodies_get_413_before_and_after_decompression() {
     let world = TestCluster::start(1, "").await;
     let header = format!("POST {PUSH} HTTP/1.1\r\nhost: localhost\r\ncontent-type: {JSON}\r\nconnection: close\r\n");
     let declared =
-        send_raw(&world, format!("{header}content-length: {}\r\n\r\n", 17 << 20).as_bytes(), Duration::from_secs(20)).await;
+        send_raw(&world, format!("{header}content-length: {}\r\n\r\n", 17 << 20).as_bytes(), Duration::from_secs(20))
+            .await;
     assert_eq!(status_of(&declared), 413, "declared: {declared}");
     let mut chunked = format!("{header}transfer-encoding: chunked\r\n\r\n").into_bytes();
     for _ in 0..17 {

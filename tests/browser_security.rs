@@ -100,8 +100,13 @@ async fn a_cross_origin_page_cannot_change_state_or_open_a_tail() {
             read.0
         );
         let preflight_headers = ["access-control-request-method: POST", "access-control-request-headers: content-type"];
-        let preflight =
-            send_request(&world, "OPTIONS /loki/api/v1/push", &[&[host.as_str(), origin], &preflight_headers[..]].concat(), "").await;
+        let preflight = send_request(
+            &world,
+            "OPTIONS /loki/api/v1/push",
+            &[&[host.as_str(), origin], &preflight_headers[..]].concat(),
+            "",
+        )
+        .await;
         assert!(!preflight.contains("access-control-"), "{origin}: {}", preflight.0);
     }
     assert_eq!(world.query(1, r#"{service_name="page"}"#).await, Vec::<String>::new());
@@ -120,7 +125,10 @@ async fn same_origin_pages_and_non_browser_clients_are_allowed() {
         let request_headers = [host, origin, JSON];
         assert_eq!(send_request(&world, PUSH, &request_headers, &push("own")).await.status(), 204);
         assert_eq!(send_request(&world, RECORDS, &request_headers, &record("own")).await.status(), 200);
-        assert_eq!(send_request(&world, TAIL, &[&request_headers[..2], &HANDSHAKE[..]].concat(), "").await.status(), 101);
+        assert_eq!(
+            send_request(&world, TAIL, &[&request_headers[..2], &HANDSHAKE[..]].concat(), "").await.status(),
+            101
+        );
         let untyped = send_request(&world, RECORDS, &[host, origin, TEXT], &record("own")).await;
         assert!(untyped.status() == 415 && untyped.contains("application/json"), "{}", untyped.0);
         assert_eq!(send_request(&world, CRASH, &request_headers[..2], "").await.status(), 415);
@@ -143,8 +151,10 @@ async fn an_allowed_origin_can_only_send_records() {
     let world = TestCluster::start(1, "allowed_origins = [\"https://shop.example\"]\nfault_injection = true\n").await;
     let host = host(&world);
     let page = [host.as_str(), "origin: https://shop.example"];
-    let preflight_headers = ["access-control-request-method: POST", "access-control-request-headers: content-type,traceparent"];
-    let preflight = send_request(&world, "OPTIONS /loki/api/v1/push", &[&page[..], &preflight_headers[..]].concat(), "").await;
+    let preflight_headers =
+        ["access-control-request-method: POST", "access-control-request-headers: content-type,traceparent"];
+    let preflight =
+        send_request(&world, "OPTIONS /loki/api/v1/push", &[&page[..], &preflight_headers[..]].concat(), "").await;
     assert_eq!(preflight.status(), 204, "{}", preflight.0);
     for header in [
         "access-control-allow-origin: https://shop.example\r\n",
@@ -181,7 +191,11 @@ async fn a_node_serves_only_its_own_host_names() {
     {
         assert_eq!(send_request(&world, labels, &[&format!("host: {host}")], "").await.status(), 200, "{host}");
     }
-    assert_eq!(send_request(&world, "GET /ready", &[], "").await.status(), 200, "a health check may omit the Host header");
+    assert_eq!(
+        send_request(&world, "GET /ready", &[], "").await.status(),
+        200,
+        "a health check may omit the Host header"
+    );
     for host in
         ["rebound.example:3100", "example.com", "logs.example.com.evil.example", "x", "127.0.0.1.evil.example", "a b"]
     {

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::harness::{WAIT_TIMEOUT, TestCluster, wait_until};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, wait_until};
 
 async fn connect(world: &TestCluster) -> TcpStream {
     TcpStream::connect(world.url(1).replace("http://", "")).await.unwrap()
@@ -79,7 +79,8 @@ async fn connections_that_arrive_while_a_node_is_frozen_are_served_afterwards() 
     world.cluster.node(1).freeze().unwrap();
     // The kernel completes as many connections as fit in the listen backlog. Any more would wait for the node.
     let connections = join_all((0..system.min(1_500)).map(|_| connect(&world)));
-    let mut connections = timeout(Duration::from_secs(30), connections).await.expect("the listen backlog holds all connections");
+    let mut connections =
+        timeout(Duration::from_secs(30), connections).await.expect("the listen backlog holds all connections");
     world.cluster.node(1).thaw().unwrap();
     let response = join_all(connections.iter_mut().map(request_livez)).await;
     assert_eq!(response.iter().filter(|response| response.starts_with("HTTP/1.1 200")).count(), response.len());

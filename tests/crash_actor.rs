@@ -5,7 +5,7 @@ use std::time::Duration;
 use millpond_api::tree::{ActorReport, ActorState};
 use tokio::time::Instant;
 
-use crate::harness::{Load, Producers, WAIT_TIMEOUT, TestCluster, wait_until};
+use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, wait_until};
 
 /// Enough crashes to exhaust any restart budget.
 const CRASHES_MAX: usize = 100;

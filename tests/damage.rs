@@ -10,7 +10,7 @@ use hyper::StatusCode;
 use millpond_actors::testbed::observe::ReadSource;
 use millpond_client::http::{PushOutcome, StreamBody, encode};
 
-use crate::harness::{WAIT_TIMEOUT, TestCluster, files, metric, now, wait_until};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, files, metric, now, wait_until};
 
 /// Limits the head size, so that records are sealed during a test.
 const SEAL_EARLY: &str = "\n[limits]\nhead_bytes_max = \"1 MiB\"\n";

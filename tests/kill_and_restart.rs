@@ -1,6 +1,6 @@
 //! Kills one node after another with SIGKILL under load, ten times in total, and then all three at once.
 
-use crate::harness::{Load, Producers, WAIT_TIMEOUT, TestCluster};
+use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killing_nodes_under_load_neither_loses_nor_duplicates_records() {

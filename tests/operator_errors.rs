@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::harness::{Load, Producers, WAIT_TIMEOUT, TestCluster, now, wait_until};
+use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, now, wait_until};
 use hyper::StatusCode;
 
 /// The exit code for a data directory that cannot be trusted.
@@ -82,7 +82,13 @@ async fn a_node_with_a_missing_wal_does_not_start_until_the_wal_is_back() {
     fs::rename(&log, &aside).unwrap();
     for _ in 0..2 {
         world.cluster.node(3).start().unwrap();
-        world.assert_exits_with(3, EXIT_DATA_DIR, &["its log is gone", "mount that and start again", "millpond node replace"]).await;
+        world
+            .assert_exits_with(
+                3,
+                EXIT_DATA_DIR,
+                &["its log is gone", "mount that and start again", "millpond node replace"],
+            )
+            .await;
         fs::create_dir_all(&log).unwrap();
     }
     fs::remove_dir(&log).unwrap();
@@ -196,7 +202,11 @@ async fn a_cloned_host_exits_with_the_address_of_the_original_and_does_not_distu
         world.start_node(cloned).await;
         world.cluster.node(clone).start().unwrap();
         world
-            .assert_exits_with(clone, EXIT_DATA_DIR, &[&format!("node {cloned} is already running at 127.0.0.1"), "was this host cloned?"])
+            .assert_exits_with(
+                clone,
+                EXIT_DATA_DIR,
+                &[&format!("node {cloned} is already running at 127.0.0.1"), "was this host cloned?"],
+            )
             .await;
         let request = if cloned == 1 { 2 } else { 1 };
         assert_eq!(world.member(request, cloned).await.unwrap().link, "connected");

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::harness::{Load, Producers, WAIT_TIMEOUT, TestCluster, now, wait_until};
+use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, now, wait_until};
 use hyper::StatusCode;
 use millpond_client::http::{StreamBody, encode};
 use tokio::time::{Instant, sleep};

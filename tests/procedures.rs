@@ -7,7 +7,7 @@ use std::fs;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use crate::harness::{Load, Producers, WAIT_TIMEOUT, TestCluster, wait_until};
+use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, wait_until};
 use futures_util::StreamExt as _;
 use millpond_actors::testbed::local::reserve_ports;
 use millpond_actors::testbed::observe::is_ready;
@@ -55,7 +55,8 @@ async fn wait_for_200(shell: &Shell, nodes: RangeInclusive<u16>, path: &str) {
 
 /// Returns, for each of the three nodes, whether it accepts a certificate.
 async fn accepted(shell: &Shell, name: &str) -> Vec<bool> {
-    let (client, mut accepted) = (Client::with_credentials(WAIT_TIMEOUT, Credentials::new(tls_config_for(shell, name))), Vec::new());
+    let (client, mut accepted) =
+        (Client::with_credentials(WAIT_TIMEOUT, Credentials::new(tls_config_for(shell, name))), Vec::new());
     for node in 1..=3 {
         accepted.push(client.get(&url(shell, node, "/api/v1/whoami")).await.is_ok_and(|answer| answer.status == 200));
     }
@@ -276,10 +277,15 @@ async fn a_running_cluster_is_secured_as_written_and_loses_no_record() {
     let plain = world.url(1);
     world.cluster.nodes.iter_mut().for_each(|node| node.url = node.url.replace("http:", "https:"));
     world.client = Client::with_credentials(WAIT_TIMEOUT, world.cluster.credentials().unwrap());
-    let shipper = Client::with_credentials(WAIT_TIMEOUT, world.cluster.token_credentials(shell.read("shipper.token").trim()).unwrap());
+    let shipper = Client::with_credentials(
+        WAIT_TIMEOUT,
+        world.cluster.token_credentials(shell.read("shipper.token").trim()).unwrap(),
+    );
     let producers = Producers::resume(&world.cluster, load, shipper, &before);
-    rolling_restart(&mut world, &producers, |_, text| format!("authentication = true\n{}", text.replace("\"both\"", "\"only\"")))
-        .await;
+    rolling_restart(&mut world, &producers, |_, text| {
+        format!("authentication = true\n{}", text.replace("\"both\"", "\"only\""))
+    })
+    .await;
     world.verify(&producers.stop().await).await;
     assert!(!is_ready(&world.client, &plain).await);
     let nobody = Client::with_credentials(WAIT_TIMEOUT, world.cluster.token_credentials("").unwrap());

@@ -10,8 +10,8 @@
 //! `GOLDEN=write` regenerates the responses. Review the diff before you commit it.
 
 mod heartbeat;
-mod record_loss;
 mod normalization;
+mod record_loss;
 mod rejections;
 mod routes;
 mod tenants;
@@ -20,10 +20,10 @@ use std::cell::Cell;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use crate::harness::{WAIT_TIMEOUT, TestCluster, wait_until};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, wait_until};
 use futures_util::future::join_all;
 use millpond::config::ListenerProtocol::{self, Forward, Gelf, GelfUdp, JsonLines, Syslog, SyslogUdp};
-use millpond_actors::testbed::encoders::{WireProtocol, SampleRecord};
+use millpond_actors::testbed::encoders::{SampleRecord, WireProtocol};
 use millpond_actors::testbed::observe::ReadSource;
 use millpond_actors::testbed::ports::{IngestAddresses, exchange};
 use serde_json::{Value, json};
@@ -35,7 +35,11 @@ const HEADERS: [&str; 6] =
     ["content-type", "retry-after", "grpc-status", "grpc-message", "grpc-status-details-bin", "x-elastic-product"];
 
 /// Prepares a single-shard cluster with listeners for these protocols, without starting it.
-fn prepare_with_listeners(nodes: u64, settings: &str, protocols: &[ListenerProtocol]) -> (TestCluster, IngestAddresses) {
+fn prepare_with_listeners(
+    nodes: u64,
+    settings: &str,
+    protocols: &[ListenerProtocol],
+) -> (TestCluster, IngestAddresses) {
     let mut world = TestCluster::prepare_shards(nodes, 1, "", "");
     let ports = IngestAddresses::of(&world.cluster);
     let listeners: String = protocols.iter().map(|protocol| ports.listener(*protocol)).collect();
@@ -219,7 +223,12 @@ async fn every_protocol_stores_each_record_once_across_a_leader_failure() {
     let (survivor, way, ends) = (leader % 3 + 1, (ports.clone(), world.client.clone()), Cell::new(false));
     let (answered, surviving) = (vec![Cell::new(0); WireProtocol::all().len()], [survivor as usize]);
     let senders = WireProtocol::all().iter().zip(&answered).map(|(wire_protocol, answered)| {
-        run_sender(&way, *wire_protocol, if *wire_protocol == WireProtocol::Syslog { &surviving } else { &[1, 2, 3] }, (answered, &ends))
+        run_sender(
+            &way,
+            *wire_protocol,
+            if *wire_protocol == WireProtocol::Syslog { &surviving } else { &[1, 2, 3] },
+            (answered, &ends),
+        )
     });
     let wait_for_progress = async || {
         answered.iter().for_each(|count| count.set(0));
@@ -237,7 +246,10 @@ async fn every_protocol_stores_each_record_once_across_a_leader_failure() {
         assert_eq!(create(&world).await, 201);
         world.cluster.node(leader).kill().unwrap();
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        socket.send_to(&body(WireProtocol::Syslog, &unanswered[..1]), ports.address(SyslogUdp, survivor)).await.unwrap();
+        socket
+            .send_to(&body(WireProtocol::Syslog, &unanswered[..1]), ports.address(SyslogUdp, survivor))
+            .await
+            .unwrap();
         socket.send_to(&body(WireProtocol::Gelf, &unanswered[1..2]), ports.address(GelfUdp, survivor)).await.unwrap();
         exchange(&ports.address(Gelf, survivor), &body(WireProtocol::Gelf, &unanswered[2..])).await.unwrap();
         wait_for_progress().await;
@@ -295,7 +307,8 @@ async fn a_journal_over_the_request_limit_is_stored_once_after_an_interrupted_up
         journal.len()
     );
     drop(
-        exchange(world.url(1).trim_start_matches("http://"), &[header.as_bytes(), &journal[..5_000_000]].concat()).await,
+        exchange(world.url(1).trim_start_matches("http://"), &[header.as_bytes(), &journal[..5_000_000]].concat())
+            .await,
     );
     assert!(!world.leader_lines(1, 0).await.is_empty(), "the upload must be stored incrementally");
     ports.send(&world.client, WireProtocol::Journald, 1, journal.clone()).await.unwrap();

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use millpond::limits;
-use millpond_client::http::{HttpResponse, Client, Pusher, StreamBody, encode};
+use millpond_client::http::{Client, HttpResponse, Pusher, StreamBody, encode};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::harness::{Load, Producers, WAIT_TIMEOUT, TestCluster, now, wait_until};
+use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, now, wait_until};
 
 /// The number of times that a client disconnects.
 const DISCONNECTS: usize = 20;
@@ -270,7 +270,12 @@ async fn a_query_over_leaderless_shards_fails_quickly_and_names_a_shard() {
 }
 
 /// Runs queries until `stop` is set. Returns the number of successful responses, or the first error.
-async fn query_until_stopped(client: Client, nodes: Vec<String>, at: usize, stop: Arc<AtomicBool>) -> Result<u64, String> {
+async fn query_until_stopped(
+    client: Client,
+    nodes: Vec<String>,
+    at: usize,
+    stop: Arc<AtomicBool>,
+) -> Result<u64, String> {
     let queries = [
         r#"{service_name="producer"}"#.to_owned(),
         format!(r#"{{service_name="producer",producer="{}"}} |= "seq=""#, at % 16),

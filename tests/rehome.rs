@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::harness::{Load, Producers, REHOME_TIMEOUT, WAIT_TIMEOUT, MoveWatcher, TestCluster, wait_until};
+use crate::harness::{Load, MoveWatcher, Producers, REHOME_TIMEOUT, TestCluster, WAIT_TIMEOUT, wait_until};
 use millpond_actors::testbed::observe;
 use tokio::time::Instant;
 
@@ -38,7 +38,8 @@ impl TestCluster {
             }
             let spread = |of: &BTreeMap<u64, usize>| of.values().max().unwrap() - of.values().min().unwrap();
             let seen = format!("replicas {replicas:?}, leaders {leaders:?}");
-            let wait_until_balanced = !shards.is_empty() && spread(&replicas) <= SPREAD_MAX && spread(&leaders) <= SPREAD_MAX;
+            let wait_until_balanced =
+                !shards.is_empty() && spread(&replicas) <= SPREAD_MAX && spread(&leaders) <= SPREAD_MAX;
             if wait_until_balanced && self.members(via).await?.moves.is_empty() { Ok(()) } else { Err(seen) }
         })
         .await;

@@ -17,7 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use harness::{Load, Producers, WAIT_TIMEOUT, TestCluster, wait_until};
+use harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, wait_until};
 use hyper::Method;
 use millpond::cluster::Build;
 use millpond::id::ClusterVersion;
@@ -25,7 +25,7 @@ use millpond_actors::boot::boot_at;
 use millpond_actors::clock::Clock;
 use millpond_actors::host::settings;
 use millpond_actors::testbed::observe::is_ready;
-use millpond_client::http::{HttpResponse, Client};
+use millpond_client::http::{Client, HttpResponse};
 use release::{RELEASES, Release, old_binaries, this_build};
 use serde_json::{Value, json};
 
@@ -201,7 +201,8 @@ impl TestCluster {
 
     /// Returns the cluster version. The first release does not report it.
     async fn cluster_version(&self) -> ClusterVersion {
-        serde_json::from_value(self.json(1, "/api/v1/nodes").await["upgrade"]["level"].take()).unwrap_or(ClusterVersion::FIRST)
+        serde_json::from_value(self.json(1, "/api/v1/nodes").await["upgrade"]["level"].take())
+            .unwrap_or(ClusterVersion::FIRST)
     }
 }
 
@@ -224,12 +225,17 @@ async fn a_cluster_of_a_release_is_upgraded_node_by_node_and_enables_new_feature
             world.switch_under_load(id, binary, &producers).await;
             // Below that cluster version, a node that runs the release could not tell which records were skipped.
             let (response, stored) = world.push_one_too_many(id, &format!("step{step}")).await;
-            assert_eq!(stored, cluster_version >= ClusterVersion::PARTIAL_BATCHES, "cluster version {cluster_version}, step {step}: {response}");
+            assert_eq!(
+                stored,
+                cluster_version >= ClusterVersion::PARTIAL_BATCHES,
+                "cluster version {cluster_version}, step {step}: {response}"
+            );
         }
         assert_eq!(world.cluster_version().await, cluster_version);
         let at = ["--node", &world.url(1)];
         let list = world.run(&[&["node", "list"], &at[..]].concat()).await;
-        let advice = format!("cluster version {cluster_version} of {}: run `millpond upgrade finish`", ClusterVersion::NEWEST);
+        let advice =
+            format!("cluster version {cluster_version} of {}: run `millpond upgrade finish`", ClusterVersion::NEWEST);
         assert_eq!(list.contains(&advice), cluster_version < ClusterVersion::NEWEST, "{list}");
         world.run(&[&["upgrade", "finish"], &at[..]].concat()).await;
         wait_until("partial writes are stored after the upgrade is finished", WAIT_TIMEOUT, || async {

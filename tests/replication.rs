@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::harness::{Load, Producers, WAIT_TIMEOUT, MoveWatcher, TestCluster, metric, wait_until};
+use crate::harness::{Load, MoveWatcher, Producers, TestCluster, WAIT_TIMEOUT, metric, wait_until};
 use millpond::id::ShardId;
 use millpond_api::tree::ActorState;
 use tokio::time::{Instant, sleep};
@@ -42,7 +42,8 @@ async fn a_failed_replica_is_recreated_elsewhere_and_the_replication_factor_can_
     }
     assert!(down, "{replica} must be shown as down once its restart budget is exhausted");
     wait_until("the replica is recreated on another node", WAIT_TIMEOUT, || async {
-        let view = world.wait_for_leaders().await.into_iter().find(|view| view.shard == shard).ok_or("no such shard")?;
+        let view =
+            world.wait_for_leaders().await.into_iter().find(|view| view.shard == shard).ok_or("no such shard")?;
         let replica_nodes: BTreeSet<u64> = view.replicas.iter().map(|replica| replica.node).collect();
         let moves = world.members(1).await?.moves;
         let moved = replica_nodes.len() == 3 && !replica_nodes.contains(&2) && moves.is_empty();

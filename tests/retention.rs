@@ -5,7 +5,7 @@ use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::path::PathBuf;
 
-use crate::harness::{MILLPOND, WAIT_TIMEOUT, TestCluster, files, now, wait_until};
+use crate::harness::{MILLPOND, TestCluster, WAIT_TIMEOUT, files, now, wait_until};
 use millpond_actors::testbed::observe::{self, ReadSource};
 use millpond_client::http::{PushOutcome, StreamBody, encode};
 
@@ -92,9 +92,11 @@ async fn expired_segments_are_deleted_on_every_node_and_their_offsets_return_410
     assert!(matches!(&refused, PushOutcome::Refused { .. }), "{refused:?}");
     assert_eq!(world.query(3, OLD).await, lines("again"));
     let mut offsets = Vec::new();
-    observe::read_shard(&world.client, &world.url(1), shard, 500, ReadSource::Leader, |record| offsets.push(record.offset))
-        .await
-        .unwrap();
+    observe::read_shard(&world.client, &world.url(1), shard, 500, ReadSource::Leader, |record| {
+        offsets.push(record.offset)
+    })
+    .await
+    .unwrap();
     assert!(offsets.into_iter().eq(500..1_000), "offsets must continue after the deleted records");
 }
 

@@ -11,7 +11,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::harness::{Load, Producers, WAIT_TIMEOUT, TestCluster, wait_until};
+use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, wait_until};
 use hyper::Method;
 use millpond_client::credentials::Credentials;
 use millpond_client::http::Client;
@@ -23,7 +23,13 @@ const JSON: &str = "application/json";
 const PUSH: &str = "/loki/api/v1/push";
 
 /// Sends one request to node 1 with these credentials.
-async fn send_request(world: &TestCluster, credentials: Credentials, method: Method, path: &str, body: &str) -> (u16, String) {
+async fn send_request(
+    world: &TestCluster,
+    credentials: Credentials,
+    method: Method,
+    path: &str,
+    body: &str,
+) -> (u16, String) {
     let (client, url) = (Client::with_credentials(ATTEMPT_TIMEOUT, credentials), format!("{}{path}", world.url(1)));
     let answer = client.request(method, &url, &[("content-type", JSON)], body.to_owned().into()).await.unwrap();
     (answer.status.as_u16(), answer.text())
@@ -211,7 +217,8 @@ async fn a_token_sees_only_its_tenant_and_its_streams() {
     }
     let mut records = String::new();
     for shard in 0..16 {
-        records += &send_request(&world, sees.clone(), Method::GET, &format!("/api/v1/shards/{shard}/records"), "").await.1;
+        records +=
+            &send_request(&world, sees.clone(), Method::GET, &format!("/api/v1/shards/{shard}/records"), "").await.1;
     }
     assert_eq!((records.matches("of acme").count(), records.matches("of other").count()), (1, 0), "{records}");
     assert_eq!(send_request(&world, sees.clone(), Method::GET, &format!("{query}&explain=true"), "").await.0, 403);
@@ -228,7 +235,8 @@ async fn a_rate_limit_throttles_only_its_tenant() {
     // The burst allowance is ten seconds of the rate.
     let line = "x".repeat(4_500);
     let body = push(&[("a", "web", &line)]);
-    let sends = async |tenant: &str| send_request(&world, admin().tenant(tenant).unwrap(), Method::POST, PUSH, &body).await;
+    let sends =
+        async |tenant: &str| send_request(&world, admin().tenant(tenant).unwrap(), Method::POST, PUSH, &body).await;
     let statuses = [sends("acme").await.0, sends("acme").await.0, sends("acme").await.0, sends("other").await.0];
     assert_eq!(statuses, [204, 204, 429, 204]);
     assert!(sends("acme").await.1.contains("tenant rate limit exceeded"));

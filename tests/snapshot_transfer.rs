@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::harness::{Load, Producers, WAIT_TIMEOUT, TestCluster, wait_until};
+use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, wait_until};
 use millpond::id::ShardId;
 use millpond_api::replicas::ReplicaStatus;
 use tokio::time::{Instant, sleep};
@@ -97,8 +97,13 @@ impl TestCluster {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let detail = self.transfer_detail(to, shard).await;
-            if let Some(transfer_progress) = transfer_progress(&detail).filter(|transfer_progress| transfer_progress.bytes > 0) {
-                assert!(transfer_progress.bytes < transfer_progress.total, "the transfer must still be in progress: {transfer_progress:?}");
+            if let Some(transfer_progress) =
+                transfer_progress(&detail).filter(|transfer_progress| transfer_progress.bytes > 0)
+            {
+                assert!(
+                    transfer_progress.bytes < transfer_progress.total,
+                    "the transfer must still be in progress: {transfer_progress:?}"
+                );
                 return (to, transfer_progress);
             }
             assert!(
@@ -113,10 +118,14 @@ impl TestCluster {
         let (mut seen, deadline) = (Vec::new(), Instant::now() + WAIT_TIMEOUT);
         loop {
             let detail = self.transfer_detail(to, shard).await;
-            if let Some(transfer_progress) = transfer_progress(&detail).filter(|transfer_progress| Some(transfer_progress) != seen.last()) {
+            if let Some(transfer_progress) =
+                transfer_progress(&detail).filter(|transfer_progress| Some(transfer_progress) != seen.last())
+            {
                 seen.push(transfer_progress);
             }
-            if detail.starts_with("fetched the snapshot") && seen.iter().any(|transfer_progress| transfer_progress.source != without) {
+            if detail.starts_with("fetched the snapshot")
+                && seen.iter().any(|transfer_progress| transfer_progress.source != without)
+            {
                 return seen;
             }
             assert!(Instant::now() < deadline, "shard {shard} on node {to}: {detail}; seen: {seen:?}");
@@ -158,7 +167,10 @@ async fn a_transfer_resumes_from_another_node_if_its_source_is_killed_or_frozen(
     let seen = world.wait_for_resumed_transfer(to, 0, transfer_progress.source).await;
     let other = seen.iter().find(|later| later.source != transfer_progress.source).unwrap();
     println!("the transfer resumed: {other:?}");
-    assert!(other.bytes >= transfer_progress.bytes, "the transfer must keep its progress: {transfer_progress:?}, then {other:?}");
+    assert!(
+        other.bytes >= transfer_progress.bytes,
+        "the transfer must keep its progress: {transfer_progress:?}, then {other:?}"
+    );
     world.wait_for_move(to, 0, to).await;
     world.start_node(transfer_progress.source).await;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::harness::{Load, Producers, WAIT_TIMEOUT, TestCluster};
+use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT};
 
 const FREEZE_DURATION: Duration = Duration::from_secs(10);
 /// The extra memory that a process may use, compared with the same load and no frozen node.

@@ -4,9 +4,9 @@
 
 mod backup;
 mod bad_input;
-mod snapshot_transfer;
-mod crash_actor;
+mod browser_security;
 mod connection_limits;
+mod crash_actor;
 mod damage;
 mod harness;
 mod kill_and_restart;
@@ -21,8 +21,8 @@ mod replication;
 mod retention;
 mod secure;
 mod smoke;
+mod snapshot_transfer;
 mod stopped_node;
 mod terminal;
 mod upgrade;
-mod browser_security;
 mod wrong_data_dir;

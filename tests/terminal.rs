@@ -14,7 +14,7 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 use unicode_width::UnicodeWidthStr as _;
 
-use crate::harness::{MILLPOND, WAIT_TIMEOUT, TestCluster, now};
+use crate::harness::{MILLPOND, TestCluster, WAIT_TIMEOUT, now};
 
 /// A URL at which no node listens.
 const UNREACHABLE_URL: &str = "http://127.0.0.1:1";
@@ -62,7 +62,8 @@ impl TerminalSession {
     /// Reads until the output contains `text`.
     fn wait_for(&mut self, text: &str) {
         while !self.output().contains(text) {
-            let some = self.read.recv_timeout(WAIT_TIMEOUT).unwrap_or_else(|_| panic!("no {text:?} in {:?}", self.output()));
+            let some =
+                self.read.recv_timeout(WAIT_TIMEOUT).unwrap_or_else(|_| panic!("no {text:?} in {:?}", self.output()));
             self.seen.extend(some);
         }
     }

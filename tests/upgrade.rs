@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::harness::{Load, MILLPOND, Producers, WAIT_TIMEOUT, TestCluster, wait_until};
+use crate::harness::{Load, MILLPOND, Producers, TestCluster, WAIT_TIMEOUT, wait_until};
 use millpond::cluster::Build;
 use millpond::id::ClusterVersion;
 use millpond_api::status::StatusReport;
@@ -49,11 +49,15 @@ async fn a_cluster_is_upgraded_node_by_node_and_an_incompatible_build_is_rejecte
     let refusal = wait_until("`node list` names both builds", WAIT_TIMEOUT, || async {
         let list = world.run(&["node", "list", "--node", &world.url(1)]).await;
         let line = list.lines().find(|line| line.starts_with("node 3: ")).map(str::to_owned);
-        line.filter(|line| line.contains(&format!("+after-next with protocol {}", ClusterVersion::NEWEST.0 + 1))).ok_or(list)
+        line.filter(|line| line.contains(&format!("+after-next with protocol {}", ClusterVersion::NEWEST.0 + 1)))
+            .ok_or(list)
     })
     .await;
     println!("{refusal}");
-    assert!(refusal.contains(&format!("this node runs millpond {now} with protocol {}:", ClusterVersion::NEWEST)), "{refusal}");
+    assert!(
+        refusal.contains(&format!("this node runs millpond {now} with protocol {}:", ClusterVersion::NEWEST)),
+        "{refusal}"
+    );
     assert!(!millpond_actors::testbed::observe::is_ready(&world.client, &world.url(3)).await);
     world.cluster.node(3).kill().unwrap();
     world.cluster.node(3).executable = MILLPOND.into();
@@ -61,7 +65,13 @@ async fn a_cluster_is_upgraded_node_by_node_and_an_incompatible_build_is_rejecte
     producers.wait_for_progress(WAIT_TIMEOUT).await;
 
     // Upgrade one node at a time, and roll the first one back once.
-    let there = [(3, &next_build_path), (3, &PathBuf::from(MILLPOND)), (3, &next_build_path), (2, &next_build_path), (1, &next_build_path)];
+    let there = [
+        (3, &next_build_path),
+        (3, &PathBuf::from(MILLPOND)),
+        (3, &next_build_path),
+        (2, &next_build_path),
+        (1, &next_build_path),
+    ];
     for (id, executable) in there {
         producers.take_worst();
         world.restart_with_executable(id, executable, &[]).await;

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::harness::{Load, Producers, WAIT_TIMEOUT, TestCluster, wait_until};
+use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, wait_until};
 use hyper::StatusCode;
 use millpond::id::ReplicaId;
 use millpond_api::replicas::ReplicaStatus;
@@ -181,8 +181,10 @@ async fn a_node_of_another_cluster_is_rejected_with_both_cluster_ids() {
     fs::write(&path, joining).unwrap();
     world.cluster.node(other).start().unwrap();
     wait_until("the other cluster's node responds", WAIT_TIMEOUT, || world.node_report(other)).await;
-    let (ours, theirs) =
-        (world.node_report(1).await.unwrap().cluster.unwrap(), world.node_report(other).await.unwrap().cluster.unwrap());
+    let (ours, theirs) = (
+        world.node_report(1).await.unwrap().cluster.unwrap(),
+        world.node_report(other).await.unwrap().cluster.unwrap(),
+    );
     let refused = world.run_failing(&["node", "add", &url, "--to", &world.url(1)]).await;
     assert!(refused.contains(&ours) && refused.contains(&theirs), "{refused}");
     let known: Vec<u64> = world.members(1).await.unwrap().nodes.iter().map(|member| member.node.0).collect();

@@ -20,7 +20,9 @@ use millpond::config::{RetentionRuleConfig, RetentionSettings, StoreUrl};
 use millpond::consensus::Role;
 use millpond::id::{ClusterId, ShardId};
 use millpond::limits;
-use millpond_api::backup::{BackupReport, EndedBackupReport, RetentionReport, RetentionRuleReport, RunningBackupReport};
+use millpond_api::backup::{
+    BackupReport, EndedBackupReport, RetentionReport, RetentionRuleReport, RunningBackupReport,
+};
 use ractor::RpcReplyPort;
 use ractor::concurrency::oneshot;
 use tokio::sync::watch;
@@ -28,10 +30,10 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::backup::metrics::BackupMetrics;
-use crate::timestamp;
 use crate::context::NodeContext;
-use crate::supervision::{Actor, ActorError, Address, ChildSpec, SelfRef, ROOT};
-use run::{BackupJob, BackupRunError, BackupProgress};
+use crate::supervision::{Actor, ActorError, Address, ChildSpec, ROOT, SelfRef};
+use crate::timestamp;
+use run::{BackupJob, BackupProgress, BackupRunError};
 use store::{BackupStore, BackupStoreError};
 
 const SECOND: i64 = 1_000_000_000;
@@ -335,7 +337,13 @@ impl Drop for AbortOnDrop {
     }
 }
 
-async fn run_and_expire(context: NodeContext, url: StoreUrl, order: BackupJob, tally: BackupProgress, keep: Option<u64>) -> Result<BackupManifest, BackupRunError> {
+async fn run_and_expire(
+    context: NodeContext,
+    url: StoreUrl,
+    order: BackupJob,
+    tally: BackupProgress,
+    keep: Option<u64>,
+) -> Result<BackupManifest, BackupRunError> {
     let store = open(url).await?;
     let cluster = order.cluster;
     let manifest = run::run(&context, &store, order, &tally).await?;

@@ -13,15 +13,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use millpond::backup::wire::{ScrubRequest, SealRequest, SealResponse};
-use millpond::backup::{AccessEntry, StoreContents, BackupManifest, SegmentEntry, ShardEntry, SegmentAction, expire, plan};
+use millpond::backup::{
+    AccessEntry, BackupManifest, SegmentAction, SegmentEntry, ShardEntry, StoreContents, expire, plan,
+};
 use millpond::class::ErrorClass;
 use millpond::entry::Position;
 use millpond::id::{ClusterId, NodeId, Offset, ShardId};
 use millpond::limits;
 use millpond::transfer::LeasePurpose;
-use millpond::transfer::repair::{Replacement, DamagedFile, find};
-use millpond::transfer::wire::{ChunkRequest, SnapshotManifest as SnapshotManifest, ManifestRequest, TransferRefusal};
-use millpond_api::backup::{BackupReport, BackupCounts};
+use millpond::transfer::repair::{DamagedFile, Replacement, find};
+use millpond::transfer::wire::{ChunkRequest, ManifestRequest, SnapshotManifest, TransferRefusal};
+use millpond_api::backup::{BackupCounts, BackupReport};
 use ractor::concurrency::oneshot;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -29,10 +31,10 @@ use tokio::time::{Instant, sleep};
 use super::store::{BackupStore, BackupStoreError};
 use super::{retention_entry, seal};
 use crate::backup::metrics::BackupMetrics;
+use crate::context::NodeContext;
 use crate::env::Pool;
 use crate::links::{CallError, FaultCode, Method};
 use crate::shards::copies::source;
-use crate::context::NodeContext;
 
 /// The reason that a backup failed.
 #[derive(Debug, thiserror::Error)]
@@ -115,7 +117,12 @@ impl BackupProgress {
 }
 
 /// Runs a backup. The backup exists once this returns `Ok`.
-pub(super) async fn run(context: &NodeContext, store: &BackupStore, job: BackupJob, progress: &BackupProgress) -> Result<BackupManifest, BackupRunError> {
+pub(super) async fn run(
+    context: &NodeContext,
+    store: &BackupStore,
+    job: BackupJob,
+    progress: &BackupProgress,
+) -> Result<BackupManifest, BackupRunError> {
     let making = async {
         let newest = store.newest(job.cluster).await?;
         let known = StoreContents::new(newest.as_ref(), store.segments(context.env.clock.now()).await?);
@@ -157,7 +164,12 @@ async fn access(context: &NodeContext) -> Result<AccessEntry, BackupRunError> {
 }
 
 /// Retires all but the newest `keep` backups of a cluster and deletes objects that are no longer needed.
-pub(super) async fn expire_old_backups(context: &NodeContext, store: &BackupStore, cluster: ClusterId, keep: u64) -> Result<(), BackupStoreError> {
+pub(super) async fn expire_old_backups(
+    context: &NodeContext,
+    store: &BackupStore,
+    cluster: ClusterId,
+    keep: u64,
+) -> Result<(), BackupStoreError> {
     let catalogue = store.catalogue(context.env.clock.now()).await?;
     let expiry = expire(&catalogue, cluster, usize::try_from(keep).unwrap_or(usize::MAX));
     for id in &expiry.retire {
@@ -235,7 +247,8 @@ async fn attempt(
     progress: &BackupProgress,
     uploaded: &mut BTreeMap<String, UploadedSegment>,
 ) -> Result<ShardEntry, AttemptError> {
-    let leader = context.state.shards().leader(shard).ok_or_else(|| AttemptError::Retry("no leader is known".to_owned()))?;
+    let leader =
+        context.state.shards().leader(shard).ok_or_else(|| AttemptError::Retry("no leader is known".to_owned()))?;
     let source = BackupSource { context, shard, node: leader };
     let (position, steps) = match source.seal().await? {
         Some(snapshot) => {
@@ -309,7 +322,9 @@ impl BackupSource<'_> {
     /// Asks the leader to snapshot all acknowledged records and lease the files. Returns `None` if the shard is empty.
     async fn seal(&self) -> Result<Option<SnapshotManifest>, AttemptError> {
         let sealed = if self.is_local() {
-            seal::sealed(self.context, self.node, self.shard).await.map_err(|refusal| attempt_error(refusal).into_retry())?
+            seal::sealed(self.context, self.node, self.shard)
+                .await
+                .map_err(|refusal| attempt_error(refusal).into_retry())?
         } else {
             let body = SealRequest { shard: self.shard }.encode();
             let call = self.context.links.call(self.node, Method::Seal, body, limits::BACKUP_SEAL_DEADLINE);
@@ -326,7 +341,12 @@ impl BackupSource<'_> {
     }
 
     /// Uploads a segment from the leader's node. Falls back to other replicas if the leader's file does not match its manifest.
-    async fn upload_with_fallback(&self, lease: u64, entry: SegmentEntry, store: &BackupStore) -> Result<UploadedSegment, AttemptError> {
+    async fn upload_with_fallback(
+        &self,
+        lease: u64,
+        entry: SegmentEntry,
+        store: &BackupStore,
+    ) -> Result<UploadedSegment, AttemptError> {
         let why = match self.upload(lease, entry, store).await {
             Ok(()) => return Ok(UploadedSegment { entry, from_other_replica: false }),
             Err(AttemptError::Damaged(why)) => why,
@@ -335,7 +355,8 @@ impl BackupSource<'_> {
         let (shard, node, from, to) = (self.shard, self.node, entry.from, entry.to);
         tracing::warn!(%shard, node = node.0, from, to, reason = %why, "segment is damaged on the leader; trying other replicas");
         self.request_scrub(Offset(from)).await;
-        let replica_nodes: BTreeSet<NodeId> = self.context.state.cluster().borrow().replica_locations(shard).into_values().collect();
+        let replica_nodes: BTreeSet<NodeId> =
+            self.context.state.cluster().borrow().replica_locations(shard).into_values().collect();
         let others: Vec<NodeId> = replica_nodes.into_iter().filter(|home| *home != node).collect();
         let mut reasons = vec![format!("offsets {from} to {to} on node {node}: {why}")];
         for node in &others {
@@ -344,7 +365,9 @@ impl BackupSource<'_> {
                     tracing::info!(%shard, node = node.0, from, to, "read the segment from another replica");
                     return Ok(UploadedSegment { entry, from_other_replica: true });
                 }
-                Err(AttemptError::Retry(why) | AttemptError::Damaged(why)) => reasons.push(format!("node {node}: {why}")),
+                Err(AttemptError::Retry(why) | AttemptError::Damaged(why)) => {
+                    reasons.push(format!("node {node}: {why}"))
+                }
                 Err(AttemptError::Fatal(error)) => return Err(AttemptError::Fatal(error)),
             }
         }
@@ -461,7 +484,9 @@ fn attempt_error(refusal: TransferRefusal) -> AttemptError {
 
 fn from_call_error(error: CallError) -> AttemptError {
     match error {
-        CallError::Fault { fault, .. } if fault.code == FaultCode::Application => attempt_error(TransferRefusal::decode(&fault.detail)),
+        CallError::Fault { fault, .. } if fault.code == FaultCode::Application => {
+            attempt_error(TransferRefusal::decode(&fault.detail))
+        }
         CallError::Fault { .. }
         | CallError::Overloaded(_)
         | CallError::Timeout(_)

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millpond::backup::unexpired_segments;
-use millpond::backup::wire::{ScrubRequest, BackupPeerRequest, SealRequest, SealResponse};
+use millpond::backup::wire::{BackupPeerRequest, ScrubRequest, SealRequest, SealResponse};
 use millpond::id::{NodeId, Offset, ShardId};
 use millpond::limits;
 use millpond::query::ShardView;
@@ -19,12 +19,12 @@ use ractor::concurrency::oneshot;
 use serde_bytes::ByteBuf;
 use tokio::time::{Instant, timeout};
 
+use crate::context::NodeContext;
 use crate::env::Pool;
-use crate::links::{RpcResponder, Fault, FaultCode};
+use crate::links::{Fault, FaultCode, RpcResponder};
 use crate::messages::{ReadRefusal, ReplicaMessage};
 use crate::shards::copies::source;
 use crate::shards::scrubber::{ScrubberMessage, SuspectFile, scrubber_address};
-use crate::context::NodeContext;
 
 /// The timeout for reading a replica's view.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,7 +40,9 @@ pub fn serve(context: &NodeContext, from: NodeId, body: &[u8], answer: RpcRespon
     let context = context.clone();
     tokio::spawn(async move {
         let outcome = match request {
-            Ok(BackupPeerRequest::Seal(SealRequest { shard })) => sealed(&context, from, shard).await.map(|sealed| sealed.encode()),
+            Ok(BackupPeerRequest::Seal(SealRequest { shard })) => {
+                sealed(&context, from, shard).await.map(|sealed| sealed.encode())
+            }
             Ok(BackupPeerRequest::Scrub(ScrubRequest { shard, offset })) => {
                 scrub_segment(&context, shard, offset);
                 Ok(Bytes::new())
@@ -79,7 +81,8 @@ pub async fn sealed(context: &NodeContext, from: NodeId, shard: ShardId) -> Resu
     // A panic drops the sender, which the receiver detects.
     let work = move || drop(reply.send(source::newest(&here, from, LeasePurpose::Backup, shard)));
     context.env.blocking.run(Pool::Files, Box::new(work));
-    let manifest = manifest.await.map_err(|_| TransferRefusal::Failed("reading the newest snapshot panicked".to_owned()))??;
+    let manifest =
+        manifest.await.map_err(|_| TransferRefusal::Failed("reading the newest snapshot panicked".to_owned()))??;
     let manifest = SnapshotManifest { segments: unexpired_segments(manifest.segments, first), ..manifest };
     Ok(SealResponse { end, manifest: Some(ByteBuf::from(manifest.encode().to_vec())) })
 }
@@ -98,7 +101,8 @@ async fn seal(context: &NodeContext, shard: ShardId) -> Result<(), TransferRefus
     replica.cast(ReplicaMessage::Seal { force_trim: false }).map_err(|_| no_replica(shard))?;
     let node = Some(context.env.node);
     let ended = watch.wait_for(|status| status.report.sealed != sealed || status.report.leader != node);
-    if timeout(limits::BACKUP_SEAL_POLL, ended).await.is_ok_and(|status| status.is_ok_and(|s| s.report.leader != node)) {
+    if timeout(limits::BACKUP_SEAL_POLL, ended).await.is_ok_and(|status| status.is_ok_and(|s| s.report.leader != node))
+    {
         return Err(TransferRefusal::Failed(format!("the leader of {shard} moved to another node")));
     }
     Ok(())
@@ -112,7 +116,9 @@ async fn view(context: &NodeContext, shard: ShardId, linearizable: bool) -> Resu
     match timeout(READ_TIMEOUT, view).await {
         Ok(Ok(Ok(view))) => Ok(view),
         Ok(Ok(Err(ReadRefusal::Recovering | ReadRefusal::Busy))) | Err(_) => Err(TransferRefusal::Busy),
-        Ok(Ok(Err(ReadRefusal::NotLeader(_)))) => Err(TransferRefusal::Failed(format!("{shard} is led by another node"))),
+        Ok(Ok(Err(ReadRefusal::NotLeader(_)))) => {
+            Err(TransferRefusal::Failed(format!("{shard} is led by another node")))
+        }
         Ok(Ok(Err(ReadRefusal::NoRecords))) => Err(TransferRefusal::Failed(format!("{shard} holds no records"))),
         Ok(Err(_)) => Err(no_replica(shard)),
     }

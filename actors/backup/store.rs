@@ -11,7 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use millpond::backup::{
-    AccessEntry, BackupError, BackupCatalogue, RetiredManifest, ListedObject, BackupManifest, RestoreProgress, SegmentEntry, manifest_id,
+    AccessEntry, BackupCatalogue, BackupError, BackupManifest, ListedObject, RestoreProgress, RetiredManifest,
+    SegmentEntry, manifest_id,
 };
 use millpond::class::ErrorClass;
 use millpond::config::{StoreLocation, StoreUrl};
@@ -235,7 +236,9 @@ impl BackupStore {
             match self.manifest(&id).await {
                 Ok(manifest) if manifest.cluster() == cluster => return Ok(Some(manifest)),
                 Ok(_) | Err(BackupStoreError::Missing { .. }) => {}
-                Err(error @ BackupStoreError::Content { .. }) => tracing::warn!(%error, "skipping an unreadable backup"),
+                Err(error @ BackupStoreError::Content { .. }) => {
+                    tracing::warn!(%error, "skipping an unreadable backup")
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -250,7 +253,9 @@ impl BackupStore {
     /// Lists all segment objects. `now` is in nanoseconds since the Unix epoch.
     pub async fn segments(&self, now: i64) -> Result<BTreeMap<String, ListedObject>, BackupStoreError> {
         let found = self.list(SEGMENTS).await?.into_iter();
-        Ok(found.map(|(name, found)| (name, ListedObject { bytes: found.bytes, age: age(now, found.written) })).collect())
+        Ok(found
+            .map(|(name, found)| (name, ListedObject { bytes: found.bytes, age: age(now, found.written) }))
+            .collect())
     }
 
     /// Downloads a segment without verifying it.
@@ -313,7 +318,11 @@ impl BackupStore {
     }
 
     /// Returns the progress of restoring a backup into a cluster, or `None` if that restore never started.
-    pub async fn progress(&self, backup: &str, cluster: ClusterId) -> Result<Option<RestoreProgress>, BackupStoreError> {
+    pub async fn progress(
+        &self,
+        backup: &str,
+        cluster: ClusterId,
+    ) -> Result<Option<RestoreProgress>, BackupStoreError> {
         match self.get(RESTORES, &RestoreProgress::object(backup, cluster)).await {
             Ok(bytes) => {
                 RestoreProgress::decode(backup, cluster, &bytes).map(Some).map_err(|error| self.content_error(error))

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use millpond::cluster::{Generations, ClusterState, ClusterCommand, NodeIdentity};
-use millpond::id::{BootId, NodeId, ShardId, DataDirId};
-use millpond::storage::quarantine::quarantine;
+use millpond::cluster::{ClusterCommand, ClusterState, Generations, NodeIdentity};
+use millpond::id::{BootId, DataDirId, NodeId, ShardId};
 use millpond::storage::disk::Disk;
+use millpond::storage::quarantine::quarantine;
 use millpond::storage::registry::Registry;
 use millpond::storage::snapshot;
 use millpond::storage::wal::{RecoveryReport, Wal, WalOptions};
 
 use super::BootError;
 use crate::metadata::{StoredGenerations, StoredIdentity};
-use crate::shards::local_replicas::{LocalReplicas, LocalReplicaState};
+use crate::shards::local_replicas::{LocalReplicaState, LocalReplicas};
 use crate::supervision::ActorError;
 
 /// Reduces a random `u64` to at most about a millisecond, in nanoseconds.
@@ -69,7 +69,9 @@ impl DataDir {
         // Drops the entries of permanently removed replicas. This becomes durable with the first write.
         let local_replicas = LocalReplicas::read(&mut registry).map_err(actors)?;
         for (shard, replica) in wal.shards() {
-            if shard != ShardId::METADATA && local_replicas.state(shard, replica).map_err(actors)? == LocalReplicaState::Removed {
+            if shard != ShardId::METADATA
+                && local_replicas.state(shard, replica).map_err(actors)? == LocalReplicaState::Removed
+            {
                 wal.forget(shard, replica)?;
             }
         }

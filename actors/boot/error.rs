@@ -69,9 +69,11 @@ impl BootError {
             Self::Registry(error) => error.class(),
             Self::Tls(error) => error.class(),
             Self::Listen { .. } | Self::Threads(_) | Self::AdminKey { .. } => ErrorClass::Retry,
-            Self::WalMissing { .. } | Self::WalOutdated { .. } | Self::Quarantine(_) | Self::ShardCount { .. } | Self::Actors(_) => {
-                ErrorClass::Fatal
-            }
+            Self::WalMissing { .. }
+            | Self::WalOutdated { .. }
+            | Self::Quarantine(_)
+            | Self::ShardCount { .. }
+            | Self::Actors(_) => ErrorClass::Fatal,
         }
     }
 }

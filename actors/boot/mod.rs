@@ -18,22 +18,22 @@ use tokio::sync::Semaphore;
 
 pub use self::data_dir::DataDir;
 pub use self::error::BootError;
-use crate::state::NodeState;
 use crate::clock::Clock;
-use crate::env::knobs::Knobs;
-use crate::env::{Env, PeerLink, Random};
-use crate::host::disk::DataDirDisk;
-use crate::host::system::{SystemClock, ProcessExit, SystemRandom, SystemThreads, NoPeers};
-use crate::links::Links;
-use crate::listeners::http::server::listener::ListenerSockets;
-use crate::listeners::http::server::runtimes::ConnectionRuntimes;
-use crate::listeners::port::{self, BoundPort};
-use crate::node::{Node, NodeResources, NodeHandle};
-use crate::secrets;
 use crate::context::NodeContext;
 use crate::context::group_dir::GroupDirs;
 use crate::context::memory::MemoryPools;
 use crate::context::transfers::Transfers;
+use crate::env::knobs::Knobs;
+use crate::env::{Env, PeerLink, Random};
+use crate::host::disk::DataDirDisk;
+use crate::host::system::{NoPeers, ProcessExit, SystemClock, SystemRandom, SystemThreads};
+use crate::links::Links;
+use crate::listeners::http::server::listener::ListenerSockets;
+use crate::listeners::http::server::runtimes::ConnectionRuntimes;
+use crate::listeners::port::{self, BoundPort};
+use crate::node::{Node, NodeHandle, NodeResources};
+use crate::secrets;
+use crate::state::NodeState;
 use crate::supervision::{ActorError, ROOT, TreeHandle, TreeIdentity};
 use crate::tls::Tls;
 use crate::transport::{Transport, TransportConfig};
@@ -178,7 +178,13 @@ fn listen(config: &Config, tls: Option<Tls>) -> Result<ListenerSockets, BootErro
         let failed = |source| BootError::Listen { address: peer.to_string(), what: "other nodes", source };
         drop(std::net::TcpListener::bind(peer).map_err(failed)?);
     }
-    Ok(ListenerSockets { socket, ports, threads: ConnectionRuntimes::start().map_err(BootError::Threads)?, tls, admin_key: None })
+    Ok(ListenerSockets {
+        socket,
+        ports,
+        threads: ConnectionRuntimes::start().map_err(BootError::Threads)?,
+        tls,
+        admin_key: None,
+    })
 }
 
 fn wal_options(config: &Config) -> WalOptions {

@@ -9,8 +9,9 @@ use millpond_allocator as _;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use commands::{
-    backup, bench, certs, completions, config_check, crash, demo, fmt, help, format_error_chain, is_closed_pipe, labels, node,
-    query, rebalance, replication, restore, send, series, serve, shard, status, tail, tenant, token, tree, upgrade,
+    backup, bench, certs, completions, config_check, crash, demo, fmt, format_error_chain, help, is_closed_pipe,
+    labels, node, query, rebalance, replication, restore, send, series, serve, shard, status, tail, tenant, token,
+    tree, upgrade,
 };
 
 /// A highly available log store: three equal nodes, one binary

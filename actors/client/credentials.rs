@@ -56,7 +56,10 @@ impl Credentials {
     }
 
     /// Opens a WebSocket with these credentials.
-    pub async fn open_websocket(&self, url: &str) -> Result<(WebSocketStream<MaybeTlsStream<TcpStream>>, Response), Error> {
+    pub async fn open_websocket(
+        &self,
+        url: &str,
+    ) -> Result<(WebSocketStream<MaybeTlsStream<TcpStream>>, Response), Error> {
         let mut request = url.into_client_request()?;
         request.headers_mut().extend(self.headers.iter().cloned());
         connect_async_tls_with_config(request, None, true, Some(Connector::Rustls(Arc::clone(&self.tls)))).await

@@ -116,8 +116,11 @@ impl Client {
     }
 
     async fn send(&self, url: &str, request: Request<Full<Bytes>>) -> Result<HttpResponse, ClientError> {
-        let answer =
-            self.pool.request(request).await.map_err(|source| ClientError::Connection { url: url.to_owned(), source })?;
+        let answer = self
+            .pool
+            .request(request)
+            .await
+            .map_err(|source| ClientError::Connection { url: url.to_owned(), source })?;
         let (header, body) = answer.into_parts();
         let body = body.collect().await.map_err(|source| ClientError::Body { url: url.to_owned(), source })?;
         Ok(HttpResponse { status: header.status, headers: header.headers, body: body.to_bytes() })
@@ -406,10 +409,19 @@ mod tests {
         let answer = |status: u16, name: &'static str, value: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(name, value.parse().unwrap());
-            Ok(HttpResponse { status: StatusCode::from_u16(status).unwrap(), headers, body: Bytes::from_static(b"why\n") })
+            Ok(HttpResponse {
+                status: StatusCode::from_u16(status).unwrap(),
+                headers,
+                body: Bytes::from_static(b"why\n"),
+            })
         };
-        assert_eq!(PushOutcome::classify(answer(204, SHARDS_HEADER, "3, 7")), PushOutcome::Stored { shards: vec![3, 7] });
-        let PushOutcome::Retry { after, .. } = PushOutcome::classify(answer(503, "retry-after", "2")) else { panic!("retried") };
+        assert_eq!(
+            PushOutcome::classify(answer(204, SHARDS_HEADER, "3, 7")),
+            PushOutcome::Stored { shards: vec![3, 7] }
+        );
+        let PushOutcome::Retry { after, .. } = PushOutcome::classify(answer(503, "retry-after", "2")) else {
+            panic!("retried")
+        };
         assert_eq!(after, Some(Duration::from_secs(2)));
         let refused = PushOutcome::Refused { status: StatusCode::BAD_REQUEST, text: "why".into() };
         assert_eq!(PushOutcome::classify(answer(400, "retry-after", "2")), refused);

@@ -13,7 +13,7 @@ use millpond_base::limits::{LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_
 use millpond_base::record::Text;
 use millpond_base::time::{TimeContext, Zone};
 use millpond_decode::normalize::{Normalizer, RawRecord, Repair, SourceOptions, fit};
-use millpond_decode::reader::{ReadRecord, FileOptions, InputFormat, LogReader, sniff};
+use millpond_decode::reader::{FileOptions, InputFormat, LogReader, ReadRecord, sniff};
 
 /// The size of the read buffer.
 pub const READ_BUFFER_BYTES: usize = 1 << 16;
@@ -105,7 +105,8 @@ impl Line {
 impl From<ReadRecord> for Line {
     /// Normalizes the record without any information about its file. Used for sample data.
     fn from(ReadRecord { mut record, .. }: ReadRecord) -> Self {
-        Normalizer::new(TimeContext::utc(i64::MAX), SourceOptions { is_file: true, ..SourceOptions::default() }).normalize(&mut record);
+        Normalizer::new(TimeContext::utc(i64::MAX), SourceOptions { is_file: true, ..SourceOptions::default() })
+            .normalize(&mut record);
         Self::from_record(record, &[]).0
     }
 }

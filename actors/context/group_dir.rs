@@ -58,7 +58,9 @@ impl GroupDir {
         tokio::spawn(async move {
             let alone = if let Ok(alone) = at_once { alone } else { dir.lock_owned().await };
             let input = input.await;
-            run_locked(&env, pool, alone, move || run_and_reply(&waiting, ReplicaMessage::WorkPanicked(what), || work(input)));
+            run_locked(&env, pool, alone, move || {
+                run_and_reply(&waiting, ReplicaMessage::WorkPanicked(what), || work(input))
+            });
         });
     }
 

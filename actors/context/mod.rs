@@ -1,8 +1,8 @@
 //! The handles that all actors of one node share. They are created once at boot and are cheap to clone.
 
-pub mod progress;
 pub mod group_dir;
 pub mod memory;
+pub mod progress;
 pub mod registry;
 pub mod transfers;
 
@@ -13,15 +13,15 @@ use millpond::config::Config;
 use millpond::id::DataDirId;
 use tokio::sync::Semaphore;
 
-use crate::state::NodeState;
-use crate::env::Env;
-use crate::links::Links;
-use crate::wal_writer::WalWriterMessage;
-use crate::metrics::Metrics;
 use crate::context::group_dir::GroupDirs;
 use crate::context::memory::MemoryPools;
 use crate::context::transfers::Transfers;
+use crate::env::Env;
+use crate::links::Links;
+use crate::metrics::Metrics;
+use crate::state::NodeState;
 use crate::supervision::{Address, TreeHandle};
+use crate::wal_writer::WalWriterMessage;
 
 /// The handles that a node passes to its services and actors.
 #[derive(Clone, Debug)]

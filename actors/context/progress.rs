@@ -39,8 +39,15 @@ impl TransferTracker {
     pub fn begin(&self, shard: ShardId, kind: TransferKind) -> TransferProgress {
         let mut all = self.lock();
         let (number, shard) = (all.last_key_value().map_or(0, |(number, _)| number + 1), shard.to_string());
-        let report =
-            TransferReport { shard, kind, source: None, bytes: 0, total_bytes: 0, bytes_per_second: 0, idle_seconds: 0 };
+        let report = TransferReport {
+            shard,
+            kind,
+            source: None,
+            bytes: 0,
+            total_bytes: 0,
+            bytes_per_second: 0,
+            idle_seconds: 0,
+        };
         all.insert(number, TrackedTransfer { report, advanced: Instant::now(), samples: VecDeque::new() });
         TransferProgress { tracker: self.clone(), number }
     }
@@ -97,7 +104,9 @@ mod tests {
             tokio::time::advance(Duration::from_millis(100)).await;
             transfer.update(NodeId(2), 70_000 + step * 100, 100_000);
         }
-        let shown = || transfers.reports().pop().map(|transfer| (transfer.bytes, transfer.bytes_per_second, transfer.idle_seconds));
+        let shown = || {
+            transfers.reports().pop().map(|transfer| (transfer.bytes, transfer.bytes_per_second, transfer.idle_seconds))
+        };
         assert_eq!(shown(), Some((75_000, 1_000, 0)));
         tokio::time::advance(Duration::from_secs(40)).await;
         assert_eq!(shown(), Some((75_000, 0, 40)));

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use millpond::memory::MemoryPlan;
-use millpond::{consensus, limits, compaction};
+use millpond::{compaction, consensus, limits};
 
 use crate::supervision::RestartPolicy;
 

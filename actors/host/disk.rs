@@ -276,7 +276,7 @@ mod tests {
     use bytes::Bytes;
     use millpond::entry::{Entry, EntryKind, HardState};
     use millpond::id::{Index, ReplicaId, ShardId, Term};
-    use millpond::storage::wal::{RaftLogOp, WalSpace, Wal, WalOptions};
+    use millpond::storage::wal::{RaftLogOp, Wal, WalOptions, WalSpace};
 
     use super::*;
 

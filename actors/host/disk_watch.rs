@@ -11,8 +11,8 @@ use millpond::config::NodeLimits;
 use millpond::limits;
 use millpond_api::status::{DiskUsage, Watermark};
 
-use crate::state::NodeState;
 use crate::env::{Env, Pool};
+use crate::state::NodeState;
 use crate::supervision::{Actor, ActorError, SelfRef};
 
 #[derive(Debug)]
@@ -104,7 +104,9 @@ impl DiskWatchState {
 fn log_watermark_change(before: Watermark, usage: &DiskUsage) {
     let (used, free_bytes) = (usage.used_percent(), usage.free_bytes);
     match usage.mark {
-        Watermark::None => tracing::info!(used_percent = used, free_bytes, "disk usage is back below the warning watermark"),
+        Watermark::None => {
+            tracing::info!(used_percent = used, free_bytes, "disk usage is back below the warning watermark")
+        }
         Watermark::Warning if before == Watermark::Refusing => {
             tracing::warn!(
                 used_percent = used,
@@ -169,11 +171,22 @@ mod tests {
         assert_eq!(at(Watermark::None, 150), Watermark::Warning);
         assert_eq!((at(Watermark::Warning, 160), at(Watermark::Warning, 161)), (Watermark::Warning, Watermark::None));
         assert_eq!((at(Watermark::Warning, 51), at(Watermark::Warning, 50)), (Watermark::Warning, Watermark::Refusing));
-        assert_eq!((at(Watermark::Refusing, 60), at(Watermark::Refusing, 61)), (Watermark::Refusing, Watermark::Warning));
-        assert_eq!(current_watermark(&disk_usage(Watermark::None, 0, 0), &wanted), Watermark::None, "the disk size is unknown");
+        assert_eq!(
+            (at(Watermark::Refusing, 60), at(Watermark::Refusing, 61)),
+            (Watermark::Refusing, Watermark::Warning)
+        );
+        assert_eq!(
+            current_watermark(&disk_usage(Watermark::None, 0, 0), &wanted),
+            Watermark::None,
+            "the disk size is unknown"
+        );
         assert_eq!(current_watermark(&disk_usage(Watermark::None, 0, u64::MAX), &wanted), Watermark::Refusing);
         let none = limits((100, 100), (u64::MAX, u64::MAX));
-        assert_eq!(current_watermark(&disk_usage(Watermark::None, 0, u64::MAX), &none), Watermark::None, "the watermarks are disabled");
+        assert_eq!(
+            current_watermark(&disk_usage(Watermark::None, 0, u64::MAX), &none),
+            Watermark::None,
+            "the watermarks are disabled"
+        );
     }
 
     #[test]
@@ -183,7 +196,14 @@ mod tests {
         assert_eq!((at(Watermark::None, 31), at(Watermark::None, 30)), (Watermark::None, Watermark::Warning));
         assert_eq!((at(Watermark::Warning, 40), at(Watermark::Warning, 41)), (Watermark::Warning, Watermark::None));
         assert_eq!((at(Watermark::Warning, 9), at(Watermark::Warning, 8)), (Watermark::Warning, Watermark::Refusing));
-        assert_eq!((at(Watermark::Refusing, 18), at(Watermark::Refusing, 19)), (Watermark::Refusing, Watermark::Warning));
-        assert_eq!(current_watermark(&disk_usage(Watermark::None, 1, 10), &wanted), Watermark::Warning, "the percentage decides on a small disk");
+        assert_eq!(
+            (at(Watermark::Refusing, 18), at(Watermark::Refusing, 19)),
+            (Watermark::Refusing, Watermark::Warning)
+        );
+        assert_eq!(
+            current_watermark(&disk_usage(Watermark::None, 1, 10), &wanted),
+            Watermark::Warning,
+            "the percentage decides on a small disk"
+        );
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use millpond::storage::disk::Disk;
 use millpond_api::status::Watermark;
 
-use crate::state::NodeState;
 use crate::metrics::Metrics;
+use crate::state::NodeState;
 
 /// Registers gauges for the size of the disk and for the watermarks that its usage has reached.
 pub fn register(metrics: &Metrics, disk: &Arc<dyn Disk>, state: &NodeState) {

@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use crate::clock::Clock;
-use crate::env::{Blocking, ExitReason, Frame, Halt, Pool, PeerLink, Random};
+use crate::env::{Blocking, ExitReason, Frame, Halt, PeerLink, Pool, Random};
 
 #[derive(Debug)]
 pub struct SystemClock;

@@ -13,16 +13,16 @@ use millpond::block::l0::L0Batch;
 use millpond::id::{IdempotencyKey, NodeId, Offset, ShardId};
 use millpond::label::Labels;
 use millpond::limits;
-use millpond::protocol::{BulkOutcome, ProtocolError, RejectionReason, RecordRejections};
+use millpond::protocol::{BulkOutcome, ProtocolError, RecordRejections, RejectionReason};
 use millpond::routing::RequestKey;
-use millpond::shard::{self, SubBatchOutcome, SubBatch};
+use millpond::shard::{self, SubBatch, SubBatchOutcome};
 use tokio::time::Instant;
 
+use super::prepare::{PreparedRequest, RequestItems};
 use super::shard_queue::{QueuedPart, RetryReason, ShardQueue};
-use super::prepare::{RequestItems, PreparedRequest};
-use super::{OverStreamLimit, IngestResult, IngestStatus};
-use crate::messages::append::AppendOutcome;
+use super::{IngestResult, IngestStatus, OverStreamLimit};
 use crate::context::memory::MemoryReservation;
+use crate::messages::append::AppendOutcome;
 
 /// An input to [`Dispatcher`].
 #[derive(Debug)]
@@ -186,7 +186,12 @@ impl Dispatcher {
         self.last_id
     }
 
-    fn on_prepared(&mut self, context: EventContext<'_>, request: u64, outcome: Result<PreparedRequest, ProtocolError>) {
+    fn on_prepared(
+        &mut self,
+        context: EventContext<'_>,
+        request: u64,
+        outcome: Result<PreparedRequest, ProtocolError>,
+    ) {
         let Some(open) = self.requests.get_mut(&request) else { return };
         let prepared = match outcome {
             Ok(prepared) => prepared,
@@ -210,7 +215,13 @@ impl Dispatcher {
             // Only a command that allows partial storage carries the tenant's own limit. Tenant limits exist only at cluster versions that
             // support that command.
             let allow_partial = part.streams_max.is_some();
-            self.queues.entry(shard).or_default().put(QueuedPart { sequence, request, part, allow_partial, is_resent: false });
+            self.queues.entry(shard).or_default().put(QueuedPart {
+                sequence,
+                request,
+                part,
+                allow_partial,
+                is_resent: false,
+            });
         }
         if shards.is_empty() {
             self.respond(request);
@@ -271,7 +282,13 @@ impl Dispatcher {
     }
 
     /// Handles the outcome of one part. Returns the part if it must be sent again.
-    fn on_part_outcome(&mut self, context: EventContext<'_>, shard: ShardId, carried: QueuedPart, outcome: SubBatchOutcome) -> Option<QueuedPart> {
+    fn on_part_outcome(
+        &mut self,
+        context: EventContext<'_>,
+        shard: ShardId,
+        carried: QueuedPart,
+        outcome: SubBatchOutcome,
+    ) -> Option<QueuedPart> {
         let request = carried.request;
         let failure = match outcome {
             SubBatchOutcome::Stored { .. } => None,
@@ -279,7 +296,9 @@ impl Dispatcher {
                 self.effects.push(Effect::Duplicate);
                 None
             }
-            SubBatchOutcome::TooManyStreams if self.record_item_outcome(&carried, BulkOutcome::Refused(RejectionReason::TooManyStreams)) => {
+            SubBatchOutcome::TooManyStreams
+                if self.record_item_outcome(&carried, BulkOutcome::Refused(RejectionReason::TooManyStreams)) =>
+            {
                 None
             }
             SubBatchOutcome::Known { .. } | SubBatchOutcome::KnownInPart { .. } => {
@@ -304,7 +323,11 @@ impl Dispatcher {
             SubBatchOutcome::TooManyStreams => {
                 let (open, batch) = (self.requests.get_mut(&request)?, L0Batch::open(carried.part.batch.clone()).ok());
                 let has_others = batch.as_ref().is_none_or(|batch| batch.streams().len() > 1);
-                if open.allow_partial && has_others && !carried.allow_partial && context.cluster.supports_partial_batches() {
+                if open.allow_partial
+                    && has_others
+                    && !carried.allow_partial
+                    && context.cluster.supports_partial_batches()
+                {
                     return Some(QueuedPart { allow_partial: true, ..carried });
                 }
                 open.refused_parts.entry((carried.part.key, shard)).or_insert(carried.part.part);
@@ -418,7 +441,9 @@ impl Dispatcher {
         let stuck: BTreeMap<ShardId, RetryReason> =
             self.queues.iter().filter_map(|(shard, queue)| Some((*shard, queue.stall_reason(now)?))).collect();
         // Many clients drop rejected data, so keep the request as long as a new leader can be elected.
-        let is_transient = |reason: &RetryReason| *reason == RetryReason::NoLeader && cluster.is_formed() && cluster.has_connected_majority();
+        let is_transient = |reason: &RetryReason| {
+            *reason == RetryReason::NoLeader && cluster.is_formed() && cluster.has_connected_majority()
+        };
         let late = |(request, open): (&u64, &PendingIngest)| {
             let age = now - open.since;
             let reason = open.shards.iter().find_map(|shard| stuck.get(shard));
@@ -436,7 +461,8 @@ impl Dispatcher {
     /// Resends entries that are in flight to a deposed leader, without waiting for its response. It may be dead, and if it did store the
     /// parts, the shard deduplicates them.
     fn resend_from_deposed_leaders(&mut self, context: EventContext<'_>) {
-        let deposed = |entry: &InFlightEntry| context.cluster.leader(entry.shard).is_some_and(|leader| leader != entry.to);
+        let deposed =
+            |entry: &InFlightEntry| context.cluster.leader(entry.shard).is_some_and(|leader| leader != entry.to);
         let left = self.in_flight.iter().filter(|(_, entry)| deposed(entry));
         for (entry_id, outcome) in left.map(|(entry_id, left)| (*entry_id, left.outcome())).collect::<Vec<_>>() {
             self.on_append_completed(context, entry_id, outcome);
@@ -464,8 +490,11 @@ impl InFlightEntry {
     fn outcome(&self) -> AppendOutcome {
         if millpond::mutant!(DeposedLeaderTrusted) {
             let known = SubBatchOutcome::Known { first: Offset(0) };
-            let verdict =
-                |QueuedPart { part, .. }: &QueuedPart| shard::SubBatchResult { key: part.key, part: part.part, outcome: known };
+            let verdict = |QueuedPart { part, .. }: &QueuedPart| shard::SubBatchResult {
+                key: part.key,
+                part: part.part,
+                outcome: known,
+            };
             return AppendOutcome::Applied(self.parts.iter().map(verdict).collect());
         }
         AppendOutcome::Unknown

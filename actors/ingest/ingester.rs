@@ -10,20 +10,20 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use millpond::id::{ClusterVersion, NodeId, ShardId};
 use millpond::limits;
-use millpond::protocol::{TimestampBounds, ProtocolError};
+use millpond::protocol::{ProtocolError, TimestampBounds};
 use millpond::retention::RetentionPolicy;
 use ractor::RpcReplyPort;
 use tokio::time::Instant;
 
-use super::dispatch::{Dispatcher, Effect, Event, DispatchClusterView};
-use super::{SubmissionContent, IngestResult, Submission};
-use crate::state::{NodeState, LEADER_POLL, TimeBounds};
+use super::dispatch::{DispatchClusterView, Dispatcher, Effect, Event};
+use super::{IngestResult, Submission, SubmissionContent};
 use crate::env::{Env, Pool};
 use crate::ingest::metrics::IngestMetrics;
 use crate::ingest::prepare::{SplitOptions, prepare};
 use crate::links::{Links, Method};
 use crate::messages::ReplicaMessage;
 use crate::messages::append::{AppendOutcome, AppendReply};
+use crate::state::{LEADER_POLL, NodeState, TimeBounds};
 use crate::supervision::{Actor, ActorError, SelfRef};
 
 pub enum IngesterMessage {
@@ -99,7 +99,9 @@ impl Actor for Ingester {
         match message {
             IngesterMessage::Submit { submission, reply } => state.submit(submission, reply),
             IngesterMessage::Event(event @ Event::Prepared { .. }) => state.advance(event),
-            IngesterMessage::Event(Event::AppendCompleted { entry_id, outcome }) => state.on_append_completed(entry_id, outcome),
+            IngesterMessage::Event(Event::AppendCompleted { entry_id, outcome }) => {
+                state.on_append_completed(entry_id, outcome)
+            }
             IngesterMessage::Event(Event::Tick) => state.tick(),
         }
         Ok(())
@@ -116,7 +118,8 @@ impl IngesterState {
             SubmissionContent::Client { tenant, .. } => Some(Arc::clone(tenant)),
             SubmissionContent::Restored { .. } => None,
         };
-        let bounds = tenant.as_ref().map(|tenant| self.arguments.node_state.tenants().limits(tenant)).unwrap_or_default();
+        let bounds =
+            tenant.as_ref().map(|tenant| self.arguments.node_state.tenants().limits(tenant)).unwrap_or_default();
         let streams_max = bounds.streams.map(|most| u32::try_from(most).unwrap_or(u32::MAX));
         let rules = SplitOptions { shards, strategy, part_bytes_max: env.knobs.part_bytes_max, streams_max };
         let (now, nonce) = (env.clock.now(), env.random.next_u64());

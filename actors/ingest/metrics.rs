@@ -103,12 +103,13 @@ impl IngestMetrics {
     /// Returns all refusals since the node started.
     pub fn refusals(&self) -> Vec<RejectedRecordsReport> {
         let refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
-        let report = |(&(protocol, reason), &(records, last)): (&RefusalCause, &(u64, Instant))| RejectedRecordsReport {
-            protocol: protocol.to_owned(),
-            reason: reason.to_owned(),
-            records,
-            seconds_ago: last.elapsed().as_secs(),
-        };
+        let report =
+            |(&(protocol, reason), &(records, last)): (&RefusalCause, &(u64, Instant))| RejectedRecordsReport {
+                protocol: protocol.to_owned(),
+                reason: reason.to_owned(),
+                records,
+                seconds_ago: last.elapsed().as_secs(),
+            };
         refusals.iter().map(report).collect()
     }
 }

@@ -6,9 +6,9 @@
 mod backlog;
 mod dispatch;
 pub mod ingester;
-mod shard_queue;
 pub mod metrics;
 pub mod prepare;
+mod shard_queue;
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,14 +19,16 @@ use bytes::Bytes;
 use millpond::id::{IdempotencyKey, ShardId};
 use millpond::label::Labels;
 use millpond::limits;
-use millpond::protocol::{BodyKind, ContentEncoding, BulkItem, DecodeOptions, ProtocolError, RejectionReason, RecordRejections};
+use millpond::protocol::{
+    BodyKind, BulkItem, ContentEncoding, DecodeOptions, ProtocolError, RecordRejections, RejectionReason,
+};
 use ractor::concurrency::oneshot;
 
 pub use self::backlog::{Backlog, QueueTicket};
 pub use self::dispatch::NOT_FORMED;
-use crate::state::NodeState;
-use crate::ingest::ingester::IngesterMessage;
 use crate::context::memory::{MemoryPool, MemoryReservation};
+use crate::ingest::ingester::IngesterMessage;
+use crate::state::NodeState;
 use crate::supervision::Address;
 
 /// An ingest request, before decoding.
@@ -50,7 +52,10 @@ impl Submission {
     /// Returns true if preparing the request inline is faster than handing it to a worker thread.
     pub fn is_small(&self) -> bool {
         // Snappy is fast and has a lower maximum compression ratio than the other encodings.
-        let is_cheap = matches!(self.content, SubmissionContent::Client { encoding: ContentEncoding::Identity | ContentEncoding::Snappy, .. });
+        let is_cheap = matches!(
+            self.content,
+            SubmissionContent::Client { encoding: ContentEncoding::Identity | ContentEncoding::Snappy, .. }
+        );
         is_cheap && self.body.len() <= limits::SMALL_REQUEST_BYTES
     }
 }
@@ -126,7 +131,8 @@ impl IngestResult {
 
     /// Returns true if every record was stored, except those already past retention.
     pub fn is_complete(&self) -> bool {
-        self.over_stream_limit.is_empty() && self.refusals.counts.keys().all(|reason| *reason == RejectionReason::TimestampTooOld)
+        self.over_stream_limit.is_empty()
+            && self.refusals.counts.keys().all(|reason| *reason == RejectionReason::TimestampTooOld)
     }
 
     /// Adds the result of the next chunk of the same request.
@@ -141,7 +147,8 @@ impl IngestResult {
     /// Describes the rejected records of a partially stored request. Returns `None` if no record was rejected.
     pub fn rejection_message(&self) -> Option<String> {
         let refusals = if self.refusals.is_empty() { String::new() } else { self.refusals.to_string() };
-        let message = || format!("{} records stored, {refusals}{}", self.accepted, self.over_stream_limit).trim_end().to_owned();
+        let message =
+            || format!("{} records stored, {refusals}{}", self.accepted, self.over_stream_limit).trim_end().to_owned();
         (!self.refusals.is_empty() || !self.over_stream_limit.is_empty()).then(message)
     }
 }
@@ -273,14 +280,20 @@ impl IngestAdmission {
 
     /// Submits a request to an ingester and waits for the result. Small requests all go to the first ingester so that they can share Raft
     /// entries. The rest are distributed round-robin.
-    pub async fn submit(&self, content: SubmissionContent, body: Bytes, reservation: MemoryReservation) -> IngestResult {
+    pub async fn submit(
+        &self,
+        content: SubmissionContent,
+        body: Bytes,
+        reservation: MemoryReservation,
+    ) -> IngestResult {
         let submission = Submission { content, body, reservation, ticket: self.backlog.enqueue() };
         let next = || self.next.fetch_add(1, Ordering::Relaxed) % self.ingesters.len();
         let ingester = if submission.is_small() { 0 } else { next() };
         let (reply, result) = oneshot();
         let sent = self.ingesters[ingester].cast(IngesterMessage::Submit { submission, reply: reply.into() });
         let result = if sent.is_ok() { result.await.ok() } else { None };
-        result
-            .unwrap_or_else(|| IngestResult::empty(IngestStatus::Unavailable("the ingester was restarted; retry the whole request")))
+        result.unwrap_or_else(|| {
+            IngestResult::empty(IngestStatus::Unavailable("the ingester was restarted; retry the whole request"))
+        })
     }
 }

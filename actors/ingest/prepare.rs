@@ -13,15 +13,16 @@ use millpond::block::l0::BatchEncoder;
 use millpond::id::{IdempotencyKey, ShardId};
 use millpond::limits::{RECORD_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES};
 use millpond::protocol::{
-    TimestampBounds, BodyKind, DECODING_VERSION, DecodedRequest, BulkItem, KeyedRecord, ProtocolError, RecordRejections, decode, decompress,
+    BodyKind, BulkItem, DECODING_VERSION, DecodedRequest, KeyedRecord, ProtocolError, RecordRejections,
+    TimestampBounds, decode, decompress_body,
 };
 use millpond::record::{Record, StreamRecords};
 use millpond::routing::{KeySource, RequestKey, RoutingStrategy, may_be_split, split};
 use millpond::shard::{Command, SubBatch};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::ingest::{SubmissionContent, Submission};
 use crate::context::memory::MemoryReservation;
+use crate::ingest::{Submission, SubmissionContent};
 
 /// A request that has been split into per-shard parts.
 #[derive(Debug)]
@@ -88,8 +89,16 @@ pub fn prepare(
         SubmissionContent::Restored { key } => return prepare_restored(body, key, rules, reservation),
     };
     let body = decompress_body(kind, encoding, body, &mut |more| reservation.grow(more as u64))?;
-    let DecodedRequest { streams, refusals, accepted, bytes_accepted, every_record_timed, decisions_hash, keyed, items } =
-        decode(kind, &body, acceptance, &preset)?;
+    let DecodedRequest {
+        streams,
+        refusals,
+        accepted,
+        bytes_accepted,
+        every_record_timed,
+        decisions_hash,
+        keyed,
+        items,
+    } = decode(kind, &body, acceptance, &preset)?;
     if !partial && !refusals.is_empty() {
         return Ok(PreparedRequest {
             parts: Vec::new(),
@@ -109,7 +118,11 @@ pub fn prepare(
         idempotency_key: retries.key.as_deref(),
         body: &body,
         equal_is_retry: every_record_timed && !retries.equal_is_new,
-        decisions: if may_be_split(&streams, rules.part_bytes_max) { decisions_hash ^ DECODING_VERSION } else { decisions_hash },
+        decisions: if may_be_split(&streams, rules.part_bytes_max) {
+            decisions_hash ^ DECODING_VERSION
+        } else {
+            decisions_hash
+        },
         position: retries.position,
         preset: preset.hash(),
         random: retries.nonce.unwrap_or(nonce),
@@ -127,13 +140,17 @@ pub fn prepare(
     for KeyedRecord { item, key, stream } in keyed {
         // A shard rejects a known key with a different `body`. A random `body` makes it reject the same item in a later request, but still
         // recognize this part when it is resent after a failover.
-        let origin =
-            PartOrigin { key: RequestKey::for_record(&tenant, &key), body: nonce.wrapping_add(item as u64), restored: false };
+        let origin = PartOrigin {
+            key: RequestKey::for_record(&tenant, &key),
+            body: nonce.wrapping_add(item as u64),
+            restored: false,
+        };
         items.keyed.insert(origin.body, item);
         parts.extend(origin.parts(vec![stream], &tenant, rules));
     }
     let is_keyed_by_body = request_key.is_from_body;
-    Ok(PreparedRequest { parts, accepted, raw_bytes: bytes_accepted, refusals, reservation, items, is_keyed_by_body }.shrink_reservation())
+    Ok(PreparedRequest { parts, accepted, raw_bytes: bytes_accepted, refusals, reservation, items, is_keyed_by_body }
+        .shrink_reservation())
 }
 
 /// Returns true if each stream of the request gets its own idempotency key.
@@ -162,14 +179,20 @@ impl PreparedRequest {
     /// Shrinks the memory reservation to the size of the parts and items.
     fn shrink_reservation(mut self) -> Self {
         let parts: usize = self.parts.iter().map(|(_, part)| part.batch.len() + Command::SUB_BATCH_OVERHEAD).sum();
-        self.reservation.shrink_to((REQUEST_OVERHEAD_BYTES + parts + self.items.list.len() * RECORD_OVERHEAD_BYTES) as u64);
+        self.reservation
+            .shrink_to((REQUEST_OVERHEAD_BYTES + parts + self.items.list.len() * RECORD_OVERHEAD_BYTES) as u64);
         self
     }
 }
 
 /// Like [`prepare`], but for records from a backup. The body hash is derived from the key, because different encoder versions produce
 /// different bytes for the same records.
-fn prepare_restored(body: Bytes, key: IdempotencyKey, rules: &SplitOptions, mut reservation: MemoryReservation) -> Result<PreparedRequest, ProtocolError> {
+fn prepare_restored(
+    body: Bytes,
+    key: IdempotencyKey,
+    rules: &SplitOptions,
+    mut reservation: MemoryReservation,
+) -> Result<PreparedRequest, ProtocolError> {
     let damaged = |error: BackupError| ProtocolError::Corrupt { encoding: "batch", what: error.to_string() };
     let (tenant, streams) = replay::decode(body).map_err(damaged)?;
     let records = || streams.iter().flat_map(|stream| &stream.records);
@@ -180,7 +203,8 @@ fn prepare_restored(body: Bytes, key: IdempotencyKey, rules: &SplitOptions, mut 
     let origin = PartOrigin { key, body: xxh3_64(&key.0.to_le_bytes()), restored: true };
     let parts = origin.parts(streams, &tenant, rules);
     let (refusals, items) = Default::default();
-    Ok(PreparedRequest { parts, accepted, raw_bytes, refusals, reservation, items, is_keyed_by_body: false }.shrink_reservation())
+    Ok(PreparedRequest { parts, accepted, raw_bytes, refusals, reservation, items, is_keyed_by_body: false }
+        .shrink_reservation())
 }
 
 /// The fields shared by all parts of a request.
@@ -212,8 +236,8 @@ mod tests {
     use millpond::protocol::ContentEncoding;
 
     use super::*;
-    use crate::ingest::{Backlog, RetryDetection};
     use crate::context::memory::MemoryPool;
+    use crate::ingest::{Backlog, RetryDetection};
 
     const RULES: SplitOptions = SplitOptions {
         shards: 4,
@@ -333,7 +357,8 @@ mod tests {
         for n in 0..12 {
             let labels: Vec<String> =
                 (0..15).map(|at| format!("\"l{at}\":\"{}\"", random_text(&mut state, LABEL_VALUE_BYTES_MAX))).collect();
-            let (line, field) = (random_text(&mut state, LINE_BYTES_MAX), random_text(&mut state, LABEL_VALUE_BYTES_MAX));
+            let (line, field) =
+                (random_text(&mut state, LINE_BYTES_MAX), random_text(&mut state, LABEL_VALUE_BYTES_MAX));
             body +=
                 &format!("{{\"ts\":{n},\"msg\":\"{line}\",\"f\":\"{field}\",\"labels\":{{{}}}}}\n", labels.join(","));
         }

@@ -168,7 +168,8 @@ mod tests {
         assert!(queue.backoff.is_none());
         let began = Instant::now();
         queue.back_off(began, RetryReason::NoLeader);
-        let waits = |queue: &ShardQueue, now: Instant| queue.backoff.map(|trouble| (trouble.not_before > now, trouble.since));
+        let waits =
+            |queue: &ShardQueue, now: Instant| queue.backoff.map(|trouble| (trouble.not_before > now, trouble.since));
         assert_eq!(waits(&queue, began), Some((true, began)));
         queue.cancel_backoff();
         assert_eq!(waits(&queue, began + LEADER_POLL / 2), Some((false, began)));

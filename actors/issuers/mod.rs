@@ -14,7 +14,7 @@ use jsonwebtoken::dangerous::insecure_decode_claims;
 use jsonwebtoken::jwk::{Jwk, JwkSet};
 use jsonwebtoken::{Algorithm, DecodingKey, Validation, decode, decode_header};
 use millpond::access::{AccessError, Principal, TokenHash};
-use millpond::config::{JwtIssuer, JwtAlgorithm};
+use millpond::config::{JwtAlgorithm, JwtIssuer};
 use millpond::limits;
 use serde::Deserialize as _;
 use serde_json::{Map, Value};
@@ -22,7 +22,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use self::sign_in::Endpoints;
-pub use self::sign_in::{SignInGrant, SignInProvider, SignInError, SignInTokens};
+pub use self::sign_in::{SignInError, SignInGrant, SignInProvider, SignInTokens};
 use crate::supervision::{Actor, ActorError, SelfRef};
 
 type Claims = Map<String, Value>;
@@ -106,7 +106,12 @@ impl Issuers {
             endpoints: watch::Sender::default(),
         };
         let sign_ins = Arc::new(Semaphore::new(limits::SIGN_INS_MAX));
-        Self { known: issuers.iter().map(known).collect(), missing: Arc::default(), verified_token: Arc::default(), sign_ins }
+        Self {
+            known: issuers.iter().map(known).collect(),
+            missing: Arc::default(),
+            verified_token: Arc::default(),
+            sign_ins,
+        }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -259,7 +264,10 @@ async fn read(issuers: &Issuers, at: usize, client: &reqwest::Client) {
 }
 
 /// Fetches an issuer's keys through OpenID Connect discovery.
-async fn fetch(IssuerEntry { issuer, endpoints, .. }: &IssuerEntry, client: &reqwest::Client) -> Result<Vec<u8>, String> {
+async fn fetch(
+    IssuerEntry { issuer, endpoints, .. }: &IssuerEntry,
+    client: &reqwest::Client,
+) -> Result<Vec<u8>, String> {
     let discovery = format!("{}/.well-known/openid-configuration", issuer.issuer.trim_end_matches('/'));
     let discovery: Value =
         serde_json::from_slice(&get(client, &discovery).await?).map_err(|error| format!("{discovery}: {error}"))?;
@@ -353,7 +361,10 @@ mod tests {
         let unsigned = token.rsplit_once('.').unwrap().0.to_owned() + ".";
         assert!(matches!(identify(&issuers, &unsigned), Err(AccessError::InvalidJwt { .. })));
         issuers.set_keys(0, JwkSet { keys: Vec::new() });
-        assert!(matches!(identify(&issuers, &token), Err(AccessError::UnknownSigningKey { .. })), "the key was revoked");
+        assert!(
+            matches!(identify(&issuers, &token), Err(AccessError::UnknownSigningKey { .. })),
+            "the key was revoked"
+        );
     }
 
     #[test]
@@ -374,7 +385,10 @@ mod tests {
         };
         let learn = |at| issuers.set_keys(at, JwkSet { keys: vec![jwk.clone()] });
         learn(2);
-        assert!(matches!(roles(json!("page"), "ops"), Err(AccessError::KeysNotFetched { .. })), "the first entry decides");
+        assert!(
+            matches!(roles(json!("page"), "ops"), Err(AccessError::KeysNotFetched { .. })),
+            "the first entry decides"
+        );
         (0..2).for_each(learn);
         assert_eq!(roles(json!("page"), "ops"), Ok(vec![Role::Operate]));
         assert_eq!(roles(json!("page"), "dev"), Ok(vec![Role::Read]));

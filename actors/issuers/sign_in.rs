@@ -8,7 +8,7 @@ use std::fs;
 use millpond::class::ErrorClass;
 use serde::{Deserialize, Serialize};
 
-use super::{Issuers, IssuerEntry, read_body};
+use super::{IssuerEntry, Issuers, read_body};
 
 /// The sign-in endpoints from an issuer's discovery document.
 #[derive(Clone, Debug, Deserialize)]
@@ -125,8 +125,8 @@ impl Issuers {
         let known = self.sign_in_entries().find(|known| known.issuer.issuer == issuer).ok_or(SignInError::Unknown)?;
         let _permit = self.sign_ins.try_acquire().map_err(|_| SignInError::Busy)?;
         let found = known.endpoints.borrow().clone();
-        let (endpoints, client) =
-            found.ok_or_else(|| SignInError::Unavailable("its discovery document has not been fetched yet".to_owned()))?;
+        let (endpoints, client) = found
+            .ok_or_else(|| SignInError::Unavailable("its discovery document has not been fetched yet".to_owned()))?;
         let mut request = client
             .post(&endpoints.token_endpoint)
             .header("content-type", "application/x-www-form-urlencoded")

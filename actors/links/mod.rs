@@ -4,9 +4,9 @@
 //! incoming traffic. The link protocol and its guarantees are in `millpond::link`; this module adds mailboxes, timers and reply channels.
 //! It is independent of the message contents and the transport.
 
-mod peer_set;
 pub mod metrics;
 mod peer_link;
+mod peer_set;
 mod supervisor;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -22,16 +22,16 @@ use bytes::Bytes;
 use millpond::class::ErrorClass;
 use millpond::cluster::ClusterState;
 use millpond::id::{BootId, NodeId, ShardId};
-pub use millpond::link::{LinkCounters, Fault, FaultCode, LinkIncarnation, Method};
+pub use millpond::link::{Fault, FaultCode, LinkCounters, LinkIncarnation, Method};
 use millpond::link::{FrameHeader, LinkError};
 use millpond::placement::MemberState;
 use serde::Serialize;
 use thiserror::Error;
 use tokio::sync::{oneshot, watch};
 
-pub(crate) use peer_set::PeerSet;
-use peer_set::{PeerSetChange, PeerHandle};
 pub use peer_link::{PeerLinkActor, PeerLinkArguments, PeerLinkMessage};
+pub(crate) use peer_set::PeerSet;
+use peer_set::{PeerHandle, PeerSetChange};
 pub use supervisor::{LinksActor, LinksArguments, LinksMessage};
 
 use crate::env::{Env, Frame};
@@ -231,7 +231,17 @@ impl Links {
         let configured = peers.iter().cloned().collect();
         let (peer_set, unroutable_frames) = (watch::Sender::new(PeerSet::default()), AtomicU64::new(0));
         let (tree, received, duplicate_address) = (tree.clone(), watch::Sender::default(), watch::Sender::default());
-        let links = Self { shared: Arc::new(LinksShared { node, tree, configured, discovered: received, peer_set, duplicate_address, unroutable_frames }) };
+        let links = Self {
+            shared: Arc::new(LinksShared {
+                node,
+                tree,
+                configured,
+                discovered: received,
+                peer_set,
+                duplicate_address,
+                unroutable_frames,
+            }),
+        };
         links.update_peers(&ClusterState::default(), now);
         links
     }

@@ -11,11 +11,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use millpond::id::{BootId, NodeId, ShardId};
 use millpond::limits::{FRAME_BYTES_MAX, LINK_HEARTBEAT, LINK_LINGER, LINK_NOTIFY_LINGER};
-use millpond::link::{CallFailure, Effect, Event, Fault, FrameHeader, LinkIncarnation, Link, Method, LinkState};
+use millpond::link::{CallFailure, Effect, Event, Fault, FrameHeader, Link, LinkIncarnation, LinkState, Method};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-use super::{RpcResponder, CallError, Inbound, PeerReport, PeerState};
+use super::{CallError, Inbound, PeerReport, PeerState, RpcResponder};
 use crate::env::{Env, Frame};
 use crate::supervision::{Actor, ActorError, EventKind, SelfRef};
 
@@ -202,7 +202,9 @@ impl Actor for PeerLinkActor {
                 state.advance(myself, Event::Response { incarnation, call, outcome });
                 state.schedule_flush(myself);
             }
-            PeerLinkMessage::HelloValidated { incarnation, verdict } => state.advance(myself, Event::HelloValidated { incarnation, verdict }),
+            PeerLinkMessage::HelloValidated { incarnation, verdict } => {
+                state.advance(myself, Event::HelloValidated { incarnation, verdict })
+            }
         }
         Ok(())
     }
@@ -342,7 +344,9 @@ fn peer_state(state: LinkState) -> PeerState {
         LinkState::Connected => PeerState::Connected,
         LinkState::Suspected => PeerState::Suspected,
         LinkState::Refused { by_us: true, reason } => PeerState::Refused(reason),
-        LinkState::Refused { by_us: false, reason } => PeerState::Refused(format!("the peer rejects this node: {reason}")),
+        LinkState::Refused { by_us: false, reason } => {
+            PeerState::Refused(format!("the peer rejects this node: {reason}"))
+        }
     }
 }
 

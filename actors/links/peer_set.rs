@@ -117,7 +117,11 @@ impl PeerSet {
 
 /// Returns the peers that `node` should have, with their addresses. Cluster membership takes precedence over the configuration, both for
 /// addresses and when the total exceeds the maximum cluster size.
-fn desired_peers(node: NodeId, configured: &BTreeMap<NodeId, String>, cluster: &ClusterState) -> BTreeMap<NodeId, String> {
+fn desired_peers(
+    node: NodeId,
+    configured: &BTreeMap<NodeId, String>,
+    cluster: &ClusterState,
+) -> BTreeMap<NodeId, String> {
     let members = cluster.members();
     let belongs = |state| match state {
         MemberState::Active | MemberState::Draining => true,
@@ -176,11 +180,15 @@ mod tests {
     fn joining_node_adds_discovered_members_that_are_not_configured() {
         let links = links(&[2]);
         let mut received = links.subscribe_discovered_peers();
-        links.set_discovered_peers([(2, "roll:2"), (4, "roll:4"), (1, "roll:1")].map(|(n, at)| (NodeId(n), at.to_owned())).into());
+        links.set_discovered_peers(
+            [(2, "roll:2"), (4, "roll:4"), (1, "roll:1")].map(|(n, at)| (NodeId(n), at.to_owned())).into(),
+        );
         assert!(received.has_changed().unwrap() && links.update_peers(&ClusterState::default(), 0).any);
         assert_eq!(addresses(&links), ["2 at configured:2", "4 at roll:4"]);
         received.mark_unchanged();
-        links.set_discovered_peers([(2, "roll:2"), (4, "roll:4"), (1, "roll:1")].map(|(n, at)| (NodeId(n), at.to_owned())).into());
+        links.set_discovered_peers(
+            [(2, "roll:2"), (4, "roll:4"), (1, "roll:1")].map(|(n, at)| (NodeId(n), at.to_owned())).into(),
+        );
         assert!(!received.has_changed().unwrap(), "nothing changed");
         let node_state = watch::Sender::new(Arc::new(single_node_cluster(NodeId(1))));
         apply_and_publish(&node_state, &add_node_command(NodeId(4), "member:4"));
@@ -212,7 +220,10 @@ mod tests {
         assert_eq!(links.peers().len(), NODES_MAX - 1);
         let node_state = watch::Sender::new(Arc::new(single_node_cluster(NodeId(1))));
         let node = NodeId(1_000);
-        apply_and_publish(&node_state, &ClusterCommand::AddNode { node, store: DataDirId(9), address: "late".to_owned(), zone: String::new() });
+        apply_and_publish(
+            &node_state,
+            &ClusterCommand::AddNode { node, store: DataDirId(9), address: "late".to_owned(), zone: String::new() },
+        );
         links.update_peers(&node_state.borrow(), 0);
         assert_eq!(links.peers().len(), NODES_MAX - 1);
         assert!(links.watch(node).is_some(), "a member is always a peer");

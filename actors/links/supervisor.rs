@@ -52,9 +52,14 @@ impl Actor for LinksActor {
     type Arguments = LinksArguments;
     type State = LinksState;
 
-    async fn pre_start(&self, myself: &SelfRef<LinksMessage>, arguments: LinksArguments) -> Result<LinksState, ActorError> {
+    async fn pre_start(
+        &self,
+        myself: &SelfRef<LinksMessage>,
+        arguments: LinksArguments,
+    ) -> Result<LinksState, ActorError> {
         let LinksArguments { links, env, inbound, cluster, transport } = arguments;
-        let (watcher, mut changes, mut received) = (myself.clone(), cluster.clone(), links.subscribe_discovered_peers());
+        let (watcher, mut changes, mut received) =
+            (myself.clone(), cluster.clone(), links.subscribe_discovered_peers());
         let (children, myself) = (Children::new(myself), myself.clone());
         let mut state = LinksState { links, env, inbound, cluster, myself, in_grace_period: false, children };
         // The previous incarnation may have missed a node's removal.

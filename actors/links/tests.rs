@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::{Mutex, PoisonError, Weak};
 
-use millpond::cluster::{CommandOutcome, ClusterCommand, ClusterMember, cluster_id};
-use millpond::id::{Index, ReplicaId, DataDirId};
+use millpond::cluster::{ClusterCommand, ClusterMember, CommandOutcome, cluster_id};
+use millpond::id::{DataDirId, Index, ReplicaId};
 use millpond::limits::LINK_NOTIFY_LINGER;
 use millpond::storage::disk::{Disk, DiskFile, OpenMode};
 use millpond_api::tree::ActorState;
@@ -12,7 +12,7 @@ use millpond_api::tree::ActorState;
 use super::*;
 use crate::clock::Clock;
 use crate::env::knobs::Knobs;
-use crate::env::{Blocking, ExitReason, Halt, Pool, PeerLink, Random};
+use crate::env::{Blocking, ExitReason, Halt, PeerLink, Pool, Random};
 use crate::supervision::{ActorRecord, RestartPolicy, Root, SupervisorActor, TreeHandle, TreeIdentity, spawn_root};
 
 /// Returns the state of a single-node cluster.

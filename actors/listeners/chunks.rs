@@ -14,9 +14,9 @@ use millpond::storage::disk::{DiskFile, OpenMode};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::error::RequestError;
-use super::stream_buffer::StreamBuffer;
 use super::relay::{Relay, ResendPolicy};
 use super::spool::{Spool, spool_error};
+use super::stream_buffer::StreamBuffer;
 use crate::context::memory::MemoryReservation;
 
 const DIRECTORY: &str = "spool";
@@ -39,7 +39,12 @@ impl SpooledChunk {
             disk.remove(&path).map(|()| file)
         };
         let file = spool.run(move || create().map_err(spool_error)).await?;
-        Ok(Self { file, space: spool.space.empty_reservation(), outline: MessageScanner::default(), hash: Box::default() })
+        Ok(Self {
+            file,
+            space: spool.space.empty_reservation(),
+            outline: MessageScanner::default(),
+            hash: Box::default(),
+        })
     }
 
     /// Moves the received bytes of the chunk from the inbox to disk. Returns true if the chunk is complete.
@@ -110,7 +115,8 @@ async fn store_pieces(
     let (spool, mut charge) = (&relay.ingest.spool, relay.ingest.admission.empty_reservation());
     let (mut chunk, mut is_complete) = (spool.run(open).await.map_err(|why| relay.record_failure(why))?, true);
     for piece in 0.. {
-        let read = spool.run(move || Ok((chunk.next_piece()?, chunk))).await.map_err(|why| relay.record_failure(why))?;
+        let read =
+            spool.run(move || Ok((chunk.next_piece()?, chunk))).await.map_err(|why| relay.record_failure(why))?;
         chunk = read.1;
         let Some((body, entries)) = read.0 else { break };
         charge.force_resize(body.len() as u64);

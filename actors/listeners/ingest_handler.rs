@@ -8,11 +8,11 @@ use millpond::protocol::ProtocolError;
 
 use super::error::{RequestError, status_of};
 use super::spool::Spool;
-use crate::env::Random;
-use crate::ingest::metrics::IngestMetrics;
-use crate::ingest::{SubmissionContent, IngestAdmission, IngestResult, IngestStatus};
 use crate::context::NodeContext;
 use crate::context::memory::MemoryReservation;
+use crate::env::Random;
+use crate::ingest::metrics::IngestMetrics;
+use crate::ingest::{IngestAdmission, IngestResult, IngestStatus, SubmissionContent};
 
 /// The reason, in metrics and responses, for records that exceed the tenant's stream limit.
 pub(super) const TOO_MANY_STREAMS: &str = "too_many_streams";
@@ -72,7 +72,9 @@ impl IngestHandler {
 }
 
 /// Returns the result if its accepted records are stored, and otherwise the error for the client.
-pub(crate) fn stored_result<'l>(attempt: Result<&'l IngestResult, &RequestError>) -> Result<&'l IngestResult, RequestError> {
+pub(crate) fn stored_result<'l>(
+    attempt: Result<&'l IngestResult, &RequestError>,
+) -> Result<&'l IngestResult, RequestError> {
     let result = attempt.map_err(RequestError::clone)?;
     if let IngestStatus::Malformed(error) = &result.status {
         return Err(error.clone().into());
@@ -82,7 +84,9 @@ pub(crate) fn stored_result<'l>(attempt: Result<&'l IngestResult, &RequestError>
 
 /// Like [`stored_result`], for protocols without partial success. Any rejected record causes a 400, although the others are stored.
 pub(super) fn require_all_stored(attempt: IngestResultRef<'_>) -> Result<(), RequestError> {
-    stored_result(attempt)?.rejection_message().map_or(Ok(()), |why| Err(RequestError::new(StatusCode::BAD_REQUEST, why)))
+    stored_result(attempt)?
+        .rejection_message()
+        .map_or(Ok(()), |why| Err(RequestError::new(StatusCode::BAD_REQUEST, why)))
 }
 
 /// Returns the HTTP status and message of a failure, or `None` if all accepted records were stored.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use millpond::access::{Principal, SINGLE_TENANT};
 use millpond::config::TlsMode;
 use millpond::limits;
-use millpond::protocol::{Framing, DecodeOptions};
+use millpond::protocol::{DecodeOptions, Framing};
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
@@ -22,16 +22,22 @@ use super::{datagrams, stream};
 use crate::listeners::http::auth::ConnectionInfo;
 use crate::listeners::http::server::listener::HttpArguments;
 use crate::supervision::{Actor, ActorError, SelfRef};
-use crate::tls::{self, Tls, MaybeTlsStream};
+use crate::tls::{self, MaybeTlsStream, Tls};
 
 impl BoundPort {
     fn relay(&self, framing: Framing, ingest: &IngestHandler) -> Relay {
-        let preset = DecodeOptions { labels: self.settings.labels.clone(), times: self.time_settings(), ..DecodeOptions::default() };
+        let preset = DecodeOptions {
+            labels: self.settings.labels.clone(),
+            times: self.time_settings(),
+            ..DecodeOptions::default()
+        };
         Relay::new(ingest.clone(), framing, self.settings.tenant.as_deref().unwrap_or(SINGLE_TENANT), preset)
     }
 
     async fn negotiate_tls(&self, stream: TcpStream, tls: Option<&Tls>) -> io::Result<MaybeTlsStream<TcpStream>> {
-        let Some(tls) = tls.filter(|tls| tls.client_mode() != TlsMode::Off) else { return Ok(MaybeTlsStream::Plain(stream)) };
+        let Some(tls) = tls.filter(|tls| tls.client_mode() != TlsMode::Off) else {
+            return Ok(MaybeTlsStream::Plain(stream));
+        };
         let (requires_tls, mut first) = (tls.client_mode() == TlsMode::Only && !self.settings.insecure, [0]);
         // A plaintext client may be silent for hours, or wait for the server to start the handshake.
         match (requires_tls, &self.key) {
@@ -40,13 +46,23 @@ impl BoundPort {
             (false, None) => drop(stream.peek(&mut first).await?),
         }
         if first[0] == tls::FIRST_BYTE {
-            return Ok(MaybeTlsStream::Tls(Box::new(timeout(limits::HEADER_TIMEOUT, tls.accept_stream(stream)).await??)));
+            return Ok(MaybeTlsStream::Tls(Box::new(
+                timeout(limits::HEADER_TIMEOUT, tls.accept_stream(stream)).await??,
+            )));
         }
-        if requires_tls { Err(io::Error::other("the client does not use TLS")) } else { Ok(MaybeTlsStream::Plain(stream)) }
+        if requires_tls {
+            Err(io::Error::other("the client does not use TLS"))
+        } else {
+            Ok(MaybeTlsStream::Plain(stream))
+        }
     }
 
     /// Performs the handshakes, authenticates the client, and returns the connection with its tenant.
-    async fn admit(&self, stream: TcpStream, server: &HttpArguments) -> io::Result<(MaybeTlsStream<TcpStream>, Arc<str>)> {
+    async fn admit(
+        &self,
+        stream: TcpStream,
+        server: &HttpArguments,
+    ) -> io::Result<(MaybeTlsStream<TcpStream>, Arc<str>)> {
         // Connections last for weeks. TCP keepalive frees the slot of a client whose host has disappeared.
         sockopt::set_socket_keepalive(&stream, true)?;
         sockopt::set_tcp_keepidle(&stream, limits::KEEP_ALIVE)?;
@@ -58,14 +74,20 @@ impl BoundPort {
         let principal = if self.key.is_some() || self.settings.insecure {
             Principal::anonymous_admin()
         } else {
-            let known = server.service.authenticate_sender(&ConnectionInfo { address: None, names: negotiate_tls.names() });
+            let known =
+                server.service.authenticate_sender(&ConnectionInfo { address: None, names: negotiate_tls.names() });
             known.ok_or_else(|| io::Error::other("the client presented no certificate with the write role"))?
         };
         let tenant = principal.write_tenant(self.settings.tenant.as_deref()).map_err(io::Error::other)?.into();
         Ok((negotiate_tls, tenant))
     }
 
-    async fn serve_connection(&self, mut relay: Relay, (stream, from): (TcpStream, SocketAddr), server: &HttpArguments) {
+    async fn serve_connection(
+        &self,
+        mut relay: Relay,
+        (stream, from): (TcpStream, SocketAddr),
+        server: &HttpArguments,
+    ) {
         let Some(_slot) = server.slots.take() else { return relay.warn(&"limits.connections_max is reached") };
         let admitted = tokio::select! {
             admitted = self.admit(stream, server) => admitted,
@@ -120,7 +142,11 @@ impl Actor for PortListener {
     /// Dropping the sender stops the task.
     type State = Option<oneshot::Sender<()>>;
 
-    async fn pre_start(&self, myself: &SelfRef<SocketTaskExited>, (port, server): Self::Arguments) -> Result<Self::State, ActorError> {
+    async fn pre_start(
+        &self,
+        myself: &SelfRef<SocketTaskExited>,
+        (port, server): Self::Arguments,
+    ) -> Result<Self::State, ActorError> {
         myself.detail("address", port.settings.address);
         let ((stop_sender, stop_receiver), threads) = (oneshot::channel(), server.listening.threads.clone());
         let serving = match port.socket.clone() {
@@ -158,7 +184,12 @@ impl Actor for PortListener {
         Ok(())
     }
 
-    async fn handle(&self, _: &SelfRef<SocketTaskExited>, SocketTaskExited: SocketTaskExited, _: &mut Self::State) -> Result<(), ActorError> {
+    async fn handle(
+        &self,
+        _: &SelfRef<SocketTaskExited>,
+        SocketTaskExited: SocketTaskExited,
+        _: &mut Self::State,
+    ) -> Result<(), ActorError> {
         Err("the task that serves the socket panicked".into())
     }
 }

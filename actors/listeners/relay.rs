@@ -8,13 +8,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use axum::http::StatusCode;
 use bytes::Bytes;
 use millpond::limits;
-use millpond::protocol::{ContentEncoding, Framing, DecodeOptions, ProtocolError};
+use millpond::protocol::{ContentEncoding, DecodeOptions, Framing, ProtocolError};
 use tokio::time::{Instant, sleep};
 
 use super::error::RequestError;
-use super::stream_buffer::StreamBuffer;
 use super::ingest_handler::{IngestHandler, stored_result};
-use crate::ingest::{SubmissionContent, IngestResult, NOT_FORMED, RetryDetection, IngestStatus};
+use super::stream_buffer::StreamBuffer;
+use crate::ingest::{IngestResult, IngestStatus, NOT_FORMED, RetryDetection, SubmissionContent};
 
 /// Describes whether the sender resends a batch if this node fails.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,7 +102,12 @@ impl Relay {
     }
 
     /// Stores a batch of complete messages. Rejected records are counted, logged and listed in the result.
-    pub(super) async fn store(&self, body: Bytes, messages: usize, resent: ResendPolicy) -> Result<IngestResult, RequestError> {
+    pub(super) async fn store(
+        &self,
+        body: Bytes,
+        messages: usize,
+        resent: ResendPolicy,
+    ) -> Result<IngestResult, RequestError> {
         let (is_resent, random) = (resent != ResendPolicy::Never, || self.ingest.random.next_u64());
         let retries = match resent {
             ResendPolicy::Chunk { hash, piece } => RetryDetection::by_key(format!("{hash:032x}-{piece}")),
@@ -118,10 +123,12 @@ impl Relay {
             };
             self.ingest.record_metrics(self.protocol(), failure.status, None);
             // The batch may need more memory than will ever be available.
-            let is_large = matches!(attempt, Ok(IngestResult { status: IngestStatus::Malformed(ProtocolError::OutOfMemory), .. }));
+            let is_large =
+                matches!(attempt, Ok(IngestResult { status: IngestStatus::Malformed(ProtocolError::OutOfMemory), .. }));
             let gives_up = (is_resent || is_large) && since.elapsed() > limits::RELAY_TIMEOUT;
             // This node may never join a cluster, so the sender should fail over to another.
-            let is_not_member = matches!(attempt, Ok(IngestResult { status: IngestStatus::Unavailable(NOT_FORMED), .. }));
+            let is_not_member =
+                matches!(attempt, Ok(IngestResult { status: IngestStatus::Unavailable(NOT_FORMED), .. }));
             if gives_up || is_not_member && is_resent || !failure.is_retryable() {
                 return Err(self.give_up(failure, messages));
             }

@@ -5,8 +5,8 @@ use millpond::limits;
 use tokio::sync::oneshot;
 
 use super::error::RequestError;
-use crate::env::{Env, Pool};
 use crate::context::memory::MemoryPool;
+use crate::env::{Env, Pool};
 
 /// A node's spool space. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -10,8 +10,8 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::chunks::{self, SpooledChunk, StoredChunk};
 use super::error::RequestError;
-use super::stream_buffer::{Batch, Flush, StreamBuffer};
 use super::relay::{Relay, ResendPolicy};
+use super::stream_buffer::{Batch, Flush, StreamBuffer};
 
 /// Stores messages until the sender disconnects or `closing` completes, including all that were read by then. Returns an error if the
 /// connection must be closed early.
@@ -92,7 +92,8 @@ impl<S: AsyncWrite + Unpin> Connection<'_, S> {
             match self.inbox.next_batch(flush).map_err(|error| relay.record_failure(error.into()))? {
                 Some(batch) => self.store(batch).await?,
                 None if self.inbox.needs_spool() => {
-                    self.spooling = Some(SpooledChunk::begin(&relay.ingest.spool).await.map_err(|why| relay.record_failure(why))?);
+                    self.spooling =
+                        Some(SpooledChunk::begin(&relay.ingest.spool).await.map_err(|why| relay.record_failure(why))?);
                 }
                 None => return Ok(()),
             }
@@ -108,7 +109,10 @@ impl<S: AsyncWrite + Unpin> Connection<'_, S> {
             }
             MessageHandling::Acknowledged(ack) => {
                 let resent = ResendPolicy::Chunk { hash: xxh3_128(&body), piece: 0 };
-                StoredChunk { ack: Some(ack), is_complete: self.relay.store(body, messages, resent).await?.is_complete() }
+                StoredChunk {
+                    ack: Some(ack),
+                    is_complete: self.relay.store(body, messages, resent).await?.is_complete(),
+                }
             }
             MessageHandling::InPieces => chunks::store(self.relay, body).await?,
         };
@@ -121,8 +125,9 @@ impl<S: AsyncWrite + Unpin> Connection<'_, S> {
         let Some(ack) = ack.filter(|_| self.acknowledges) else { return Ok(()) };
         let is_complete = is_complete || millpond::mutant!(DroppedRecordAcknowledged);
         self.acknowledges = is_complete;
-        let answer =
-            async { if is_complete { write_and_flush(&mut self.stream, &ack).await } else { self.stream.shutdown().await } };
+        let answer = async {
+            if is_complete { write_and_flush(&mut self.stream, &ack).await } else { self.stream.shutdown().await }
+        };
         // Ignore socket errors: a sender that has disconnected will resend the chunk.
         match timeout(limits::BODY_IDLE_TIMEOUT, answer).await {
             Ok(_) => Ok(()),

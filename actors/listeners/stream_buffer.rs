@@ -68,7 +68,8 @@ impl StreamBuffer {
     /// A batch may grow to twice its limit, so that it does not end within a line that Docker has split.
     fn is_full(&self) -> bool {
         let factor = if self.open_lines.is_empty() { 1 } else { 2 };
-        self.complete_bytes >= factor * limits::STREAM_BATCH_BYTES || self.messages >= factor * limits::STREAM_BATCH_MESSAGES
+        self.complete_bytes >= factor * limits::STREAM_BATCH_BYTES
+            || self.messages >= factor * limits::STREAM_BATCH_MESSAGES
     }
 
     /// Returns true if it holds only the start of a Fluent message, and that is too large to keep in memory.
@@ -138,7 +139,11 @@ impl StreamBuffer {
             self.complete_bytes += length;
             self.messages += 1;
         }
-        Ok(Some(Batch { messages: self.messages, body: self.take(self.complete_bytes), handling: MessageHandling::Batched }))
+        Ok(Some(Batch {
+            messages: self.messages,
+            body: self.take(self.complete_bytes),
+            handling: MessageHandling::Batched,
+        }))
     }
 
     /// Takes the bytes that remain when the stream has ended.
@@ -165,10 +170,12 @@ mod tests {
     use crate::context::memory::MemoryPool;
 
     async fn batches(framing: Framing, stream: &[u8], piece: usize) -> Vec<Result<usize, ProtocolError>> {
-        let (mut inbox, mut all) = (StreamBuffer::new(framing, MemoryPool::new(1 << 30).reserve(0).unwrap()), Vec::new());
+        let (mut inbox, mut all) =
+            (StreamBuffer::new(framing, MemoryPool::new(1 << 30).reserve(0).unwrap()), Vec::new());
         for piece in stream.chunks(piece) {
             inbox.feed(piece).await.unwrap();
-            while let Some(batch) = inbox.next_batch(Flush::Full).transpose().filter(|_| all.iter().all(Result::is_ok)) {
+            while let Some(batch) = inbox.next_batch(Flush::Full).transpose().filter(|_| all.iter().all(Result::is_ok))
+            {
                 all.push(batch.map(|batch| batch.body.len()));
             }
         }

@@ -19,7 +19,7 @@ use millpond::limits;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use self::rows::{ReplicaRow, LiveNodeStatus};
+use self::rows::{LiveNodeStatus, ReplicaRow};
 use self::table::{RowChanges, VersionedTable};
 use crate::context::NodeContext;
 use crate::supervision::Event;
@@ -90,7 +90,8 @@ impl NodeSample {
         self.at = Some(now);
         context.tree.rows(now, |name, row| self.actors.put(version, name, row));
         for shard in context.state.shards().groups() {
-            if let Some(row) = context.state.shards().watch(shard).and_then(|slot| ReplicaRow::of(&slot.borrow().report))
+            if let Some(row) =
+                context.state.shards().watch(shard).and_then(|slot| ReplicaRow::of(&slot.borrow().report))
             {
                 self.replicas.put(version, &shard.to_string(), &row);
             }

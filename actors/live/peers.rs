@@ -15,9 +15,9 @@ use millpond_api::tree::TreeReport;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{LiveRequest, LiveCursor, LiveUpdates, LiveUpdate};
-use crate::links::{RpcResponder, CallError};
+use super::{LiveCursor, LiveRequest, LiveUpdate, LiveUpdates};
 use crate::context::NodeContext;
+use crate::links::{CallError, RpcResponder};
 use crate::supervision::CrashRefused;
 
 /// The error of a request to another node.
@@ -102,7 +102,11 @@ pub fn serve_transfers(context: &NodeContext, answer: RpcResponder) {
 }
 
 /// Makes an actor on `node` panic, if that node allows it. The outer error means that the request itself failed.
-pub async fn crash(context: &NodeContext, node: NodeId, actor: &str) -> Result<Result<(), CrashRefused>, PeerRequestError> {
+pub async fn crash(
+    context: &NodeContext,
+    node: NodeId,
+    actor: &str,
+) -> Result<Result<(), CrashRefused>, PeerRequestError> {
     if node == context.env.node {
         return Ok(context.tree.crash(actor));
     }

@@ -6,8 +6,8 @@ use millpond_api::moves::TransferReport;
 use millpond_api::status::DiskUsage;
 use serde::Serialize;
 
-use crate::state::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
 use crate::context::NodeContext;
+use crate::state::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
 
 /// Node-wide status, sent in full with every update.
 #[derive(Debug, Serialize)]

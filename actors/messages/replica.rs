@@ -7,14 +7,14 @@ use millpond::entry::{Entry, Position, RecoveredRaftLog};
 use millpond::id::{Incarnation, Index, NodeId, Offset, ReplicaId};
 use millpond::query::ShardView;
 use millpond::shard::lifecycle::SealStage;
-use millpond::storage::snapshot_transfer::InstalledSnapshot;
 use millpond::storage::segment::Segment;
+use millpond::storage::snapshot_transfer::InstalledSnapshot;
 use millpond::transfer::wire::TransferRefusal;
 use ractor::RpcReplyPort;
 use serde::{Deserialize, Serialize};
 
 use super::append::AppendReply;
-use crate::state_machine::{StateMachine, StateMachineError, RestoredSnapshot, WrittenSegments};
+use crate::state_machine::{RestoredSnapshot, StateMachine, StateMachineError, WrittenSegments};
 
 pub enum ReplicaMessage {
     /// Advances the logical clock by `TICKS_AT_ONCE` ticks.

@@ -13,9 +13,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
 use super::placer::report::NodeReport;
-use crate::state::Confirmation;
-use crate::messages::{ReadRefusal, ReplicaMessage};
 use crate::context::NodeContext;
+use crate::messages::{ReadRefusal, ReplicaMessage};
+use crate::state::Confirmation;
 
 /// Runs one confirmation attempt at a time. Dropping it aborts the attempt.
 #[derive(Debug, Default)]
@@ -57,7 +57,8 @@ async fn confirm(context: &NodeContext, leader: NodeId) -> Option<Confirmation> 
         let confirmed = matches!(read.await, Ok(Err(ReadRefusal::NoRecords)));
         return confirmed.then_some(Confirmation { requested_at: request, as_of: request });
     }
-    let response = context.links.call(leader, Method::Report, Bytes::new(), limits::STATE_CONFIRM_DEADLINE).await.ok()?;
+    let response =
+        context.links.call(leader, Method::Report, Bytes::new(), limits::STATE_CONFIRM_DEADLINE).await.ok()?;
     let state = NodeReport::decode(&response)?.leader_state()?;
     context.state.cluster().subscribe().wait_for(|cluster| cluster.applied() >= state.applied).await.ok()?;
     Some(Confirmation { requested_at: request, as_of: request.checked_sub(state.age)? })

@@ -64,8 +64,14 @@ impl Handshake {
     /// Encodes this node's hello.
     ///
     /// `cluster_version` is the cluster version. Builds that do not support it will be rejected.
-    pub fn encode_hello(&self, announced: &Announcement, usage: &UsageReport, cluster_version: ClusterVersion) -> Bytes {
-        let mut bytes = rmp_serde::to_vec(&self.build.at_cluster_version(cluster_version)).expect("serializing plain data cannot fail");
+    pub fn encode_hello(
+        &self,
+        announced: &Announcement,
+        usage: &UsageReport,
+        cluster_version: ClusterVersion,
+    ) -> Bytes {
+        let mut bytes = rmp_serde::to_vec(&self.build.at_cluster_version(cluster_version))
+            .expect("serializing plain data cannot fail");
         let payload = (self.formation.hello(self.boot), announced);
         rmp_serde::encode::write(&mut bytes, &payload).expect("serializing plain data cannot fail");
         rmp_serde::encode::write(&mut bytes, self.formation.generations()).expect("serializing plain data cannot fail");
@@ -79,7 +85,12 @@ impl Handshake {
     ///
     /// # Errors
     /// Fails if the builds are incompatible, the bytes cannot be decoded, or the hello names a node other than `from`.
-    pub fn decode_hello(&self, from: NodeId, mut bytes: &[u8], cluster_version: ClusterVersion) -> Result<DecodedHello, String> {
+    pub fn decode_hello(
+        &self,
+        from: NodeId,
+        mut bytes: &[u8],
+        cluster_version: ClusterVersion,
+    ) -> Result<DecodedHello, String> {
         let decode_error = |error: rmp_serde::decode::Error| format!("cannot decode the peer's hello: {error}");
         let build: Build = rmp_serde::from_read(&mut bytes).map_err(decode_error)?;
         self.build.at_cluster_version(cluster_version).check_compatible(from, &build).map_err(|why| why.to_string())?;
@@ -87,7 +98,11 @@ impl Handshake {
         if !bytes.is_empty() {
             hello.ages = Some(rmp_serde::from_read(&mut bytes).map_err(decode_error)?);
         }
-        let usage = if bytes.is_empty() { UsageReport::default() } else { rmp_serde::from_slice(bytes).map_err(decode_error)? };
+        let usage = if bytes.is_empty() {
+            UsageReport::default()
+        } else {
+            rmp_serde::from_slice(bytes).map_err(decode_error)?
+        };
         if hello.node == from {
             Ok(DecodedHello { hello, announced, build, usage })
         } else {
@@ -103,8 +118,8 @@ impl Handshake {
 
 #[cfg(test)]
 mod tests {
-    use millpond::cluster::{SettingsFingerprint, NodeIdentity, FormationSettings, VersionRange};
-    use millpond::id::{ShardId, DataDirId};
+    use millpond::cluster::{FormationSettings, NodeIdentity, SettingsFingerprint, VersionRange};
+    use millpond::id::{DataDirId, ShardId};
 
     use super::*;
     use crate::state::TenantUsage;
@@ -125,11 +140,16 @@ mod tests {
         let next = Build { version: "7.0.0".to_owned(), ..Build::default() };
         let usage = vec![TenantUsage { tenant: 7, node: NodeId(2), boot: BootId(1), bytes: 9 }];
         let message = handshake(2, next.clone()).encode_hello(&announced, &usage, ClusterVersion::ACCESS);
-        let read = |hello: &[u8]| handshake(1, Build::default()).decode_hello(NodeId(2), hello, ClusterVersion::FIRST).unwrap();
+        let read = |hello: &[u8]| {
+            handshake(1, Build::default()).decode_hello(NodeId(2), hello, ClusterVersion::FIRST).unwrap()
+        };
         assert_eq!(read(&message).usage, usage);
         let hello = handshake(2, next.clone()).encode_hello(&announced, &usage, ClusterVersion::FIRST);
         let received = read(&hello);
-        assert_eq!((received.hello.node, received.announced, received.build), (NodeId(2), announced.clone(), next.clone()));
+        assert_eq!(
+            (received.hello.node, received.announced, received.build),
+            (NodeId(2), announced.clone(), next.clone())
+        );
         assert!(received.hello.ages.is_some() && received.usage.is_empty());
         // Older builds omit the generations.
         let generations = rmp_serde::to_vec(&millpond::cluster::Generations::default()).unwrap();
@@ -137,16 +157,20 @@ mod tests {
         let received = read(shorter).hello;
         assert_eq!((received.node, received.ages), (NodeId(2), None));
         let later = VersionRange { oldest: 90, newest: 91 };
-        let mut hello = handshake(2, Build { protocol: later, ..next }).encode_hello(&announced, &usage, ClusterVersion::FIRST).to_vec();
+        let mut hello = handshake(2, Build { protocol: later, ..next })
+            .encode_hello(&announced, &usage, ClusterVersion::FIRST)
+            .to_vec();
         // Simulate an unknown format after the build value.
         hello.truncate(hello.len() - generations.len() - 7);
-        let refused = handshake(1, Build::default()).decode_hello(NodeId(2), &hello, ClusterVersion::FIRST).unwrap_err();
+        let refused =
+            handshake(1, Build::default()).decode_hello(NodeId(2), &hello, ClusterVersion::FIRST).unwrap_err();
         assert!(refused.contains("7.0.0 with protocol 90 to 91"), "{refused}");
     }
 
     #[test]
     fn builds_that_do_not_support_the_cluster_version_are_rejected() {
-        let (old, now) = (Build { protocol: VersionRange { oldest: 1, newest: 1 }, ..Build::default() }, Build::default());
+        let (old, now) =
+            (Build { protocol: VersionRange { oldest: 1, newest: 1 }, ..Build::default() }, Build::default());
         assert!(now.at_cluster_version(ClusterVersion::FIRST).check_compatible(NodeId(2), &old).is_ok());
         let raised = now.at_cluster_version(ClusterVersion::PARTIAL_BATCHES);
         assert!(raised.check_compatible(NodeId(2), &old).is_err() && old.check_compatible(NodeId(1), &raised).is_err());

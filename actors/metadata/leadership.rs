@@ -11,10 +11,10 @@ use millpond::limits;
 use millpond::link::{Fault, Method};
 use serde::{Deserialize, Serialize};
 
-use crate::state::ReplicaReport;
+use crate::context::NodeContext;
 use crate::links::RpcResponder;
 use crate::messages::ReplicaMessage;
-use crate::context::NodeContext;
+use crate::state::ReplicaReport;
 
 /// The error of a leadership transfer request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -46,7 +46,11 @@ impl LeadershipTransferError {
 }
 
 /// Asks the leader of `shard` to transfer leadership to `to`. Succeeds immediately if `to` is already the leader.
-pub async fn transfer_leadership(context: &NodeContext, shard: ShardId, to: NodeId) -> Result<(), LeadershipTransferError> {
+pub async fn transfer_leadership(
+    context: &NodeContext,
+    shard: ShardId,
+    to: NodeId,
+) -> Result<(), LeadershipTransferError> {
     let held = context.state.cluster().borrow().placement(shard).is_some_and(|group| group.replicas.contains_key(&to));
     if !held {
         return Err(LeadershipTransferError::NotHeld { node: to, shard });
@@ -79,7 +83,11 @@ pub fn serve(context: &NodeContext, body: &Bytes, answer: RpcResponder) {
     answer.send(outcome);
 }
 
-fn transfer_leadership_locally(context: &NodeContext, shard: ShardId, to: NodeId) -> Result<(), LeadershipTransferError> {
+fn transfer_leadership_locally(
+    context: &NodeContext,
+    shard: ShardId,
+    to: NodeId,
+) -> Result<(), LeadershipTransferError> {
     let node = context.env.node;
     let status = context.state.shards().status(shard).ok_or(LeadershipTransferError::NotLeader { node, shard })?;
     check(&status, node, to, context.state.peers().may_lead(to))?;
@@ -142,6 +150,9 @@ mod tests {
     fn a_follower_cannot_transfer_leadership() {
         let follower = ReplicaReport { role: Role::Follower, ..leader() };
         let refused = check(&follower, HERE, NodeId(2), true).unwrap_err();
-        assert_eq!((refused.class(), refused.to_string().contains("is no longer the leader")), (ErrorClass::Retry, true));
+        assert_eq!(
+            (refused.class(), refused.to_string().contains("is no longer the leader")),
+            (ErrorClass::Retry, true)
+        );
     }
 }

@@ -16,39 +16,40 @@
 //! from the registry and from subsequent hellos.
 
 mod confirm;
-pub mod propose;
 mod handshake;
 mod identity;
 pub mod leadership;
 pub mod placer;
+pub mod propose;
 mod settings;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use millpond::cluster::{
-    Generations, JoinRecord, ClusterState, ClusterCommand, FormationDecision, MembershipEntry, Formation, FormationRecord, Hello, HelloError, ClusterMember, NotMember,
+    ClusterCommand, ClusterMember, ClusterState, Formation, FormationDecision, FormationRecord, Generations, Hello,
+    HelloError, JoinRecord, MembershipEntry, NotMember,
 };
 use millpond::consensus::Role;
 use millpond::entry::Members;
-use millpond::id::{ClusterVersion, NodeId, ShardId, DataDirId};
+use millpond::id::{ClusterVersion, DataDirId, NodeId, ShardId};
 use millpond::limits;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::confirm::FreshnessConfirmer;
-pub use self::handshake::{DecodedHello, Handshake, FormationWait};
+pub use self::handshake::{DecodedHello, FormationWait, Handshake};
 pub use self::identity::{StoredGenerations, StoredIdentity};
-use self::identity::{record_generations, record_formation};
+use self::identity::{record_formation, record_generations};
 pub use self::settings::settings;
+use crate::context::NodeContext;
+use crate::context::registry::SharedRegistry;
 use crate::env::{ExitReason, Pool, on_panic};
 use crate::messages::ReplicaMessage;
 use crate::messages::append::AppendReply;
 use crate::shards::copies::fetcher::fetcher_spec;
 use crate::shards::scrubber::scrubber_spec;
 use crate::shards::{GroupConfig, replica_spec, snapshotter_spec};
-use crate::context::NodeContext;
-use crate::context::registry::SharedRegistry;
 use crate::supervision::{Actor, ActorError, Children, SelfRef};
 
 #[derive(Debug)]
@@ -248,7 +249,9 @@ impl MetadataState {
                     Ok(why)
                 });
             }
-            FormationDecision::Refuse(why) => self.arguments.context.env.halt.halt(ExitReason::BadDataDir, &why.to_string()),
+            FormationDecision::Refuse(why) => {
+                self.arguments.context.env.halt.halt(ExitReason::BadDataDir, &why.to_string())
+            }
         }
         self.published = self.formation.membership().map(|membership| membership.nodes.clone()).unwrap_or_default();
         let message = self.published.iter().map(|(node, enrolled)| (*node, enrolled.address.clone()));
@@ -279,7 +282,10 @@ impl MetadataState {
         let mut why = format!("waiting for {}", [missing, refused].concat().join(", "));
         if alone {
             // An existing cluster does not respond to a node that is not a member.
-            why.push_str(&format!("; if these nodes have already formed a cluster, run {}", node_add_command(&http_address(context))));
+            why.push_str(&format!(
+                "; if these nodes have already formed a cluster, run {}",
+                node_add_command(&http_address(context))
+            ));
         }
         FormationWait { not_member: false, why }
     }
@@ -327,13 +333,19 @@ impl MetadataState {
         let (stored, since) = &self.stored;
         let generations = self.formation.generations();
         let due = since.elapsed()
-            >= if generations.restarted_peers(stored).next().is_some() { limits::GENERATION_INTERVAL_URGENT } else { limits::GENERATION_INTERVAL };
+            >= if generations.restarted_peers(stored).next().is_some() {
+                limits::GENERATION_INTERVAL_URGENT
+            } else {
+                limits::GENERATION_INTERVAL
+            };
         if self.storing || !due || !matches!(self.phase, FormationPhase::Formed(_)) || self.published.len() < 2 {
             return;
         }
         self.storing = true;
         let (generations, registry) = (generations.incremented(), self.arguments.registry.clone());
-        self.write(MetadataMessage::GenerationsPersisted, move || record_generations(&mut registry.lock(), generations));
+        self.write(MetadataMessage::GenerationsPersisted, move || {
+            record_generations(&mut registry.lock(), generations)
+        });
     }
 
     fn on_generations_persisted(&mut self, outcome: Result<Generations, String>) {
@@ -414,7 +426,9 @@ impl MetadataState {
             let zone = context.config.cluster.node(node).and_then(|member| member.zone.as_ref());
             zone.map_or_else(String::new, |zone| zone.as_str().to_owned())
         };
-        let member = |(node, data_dir): (&NodeId, &DataDirId)| (*node, ClusterMember::new(*data_dir, address(*node), zone(*node)));
+        let member = |(node, data_dir): (&NodeId, &DataDirId)| {
+            (*node, ClusterMember::new(*data_dir, address(*node), zone(*node)))
+        };
         let highest_replica = formed.metadata_group().replicas.values().copied().max().unwrap_or_default();
         let members = formed.stores.iter().map(member).collect();
         ClusterCommand::Form { cluster: formed.cluster, members, highest_replica }

@@ -15,11 +15,11 @@ use millpond::link::{Fault, FaultCode, Method};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::state::LEADER_POLL;
-use crate::links::{RpcResponder, CallError};
+use crate::context::NodeContext;
+use crate::links::{CallError, RpcResponder};
 use crate::messages::ReplicaMessage;
 use crate::messages::append::{AppendOutcome, AppendReply, MetadataOutcome};
-use crate::context::NodeContext;
+use crate::state::LEADER_POLL;
 
 /// The error of a proposal that had no effect or whose outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -128,7 +128,9 @@ fn classify_call_error(node: NodeId, error: CallError) -> ProposeAttempt {
                 .to_owned();
             ProposeAttempt::Done(Err(ProposeError::Rejected { node, why }))
         }
-        error if error.is_certainly_unsent() => ProposeAttempt::Retry(ProposeError::LeaderUnreachable { node, why: error }),
+        error if error.is_certainly_unsent() => {
+            ProposeAttempt::Retry(ProposeError::LeaderUnreachable { node, why: error })
+        }
         CallError::Unreachable(_)
         | CallError::Overloaded(_)
         | CallError::TooLarge(_)
@@ -153,7 +155,7 @@ pub fn serve(context: &NodeContext, body: Bytes, answer: RpcResponder) {
 
 #[cfg(test)]
 mod tests {
-    use millpond::cluster::{CommandOutcome, CommandError};
+    use millpond::cluster::{CommandError, CommandOutcome};
 
     use super::*;
 
@@ -162,7 +164,11 @@ mod tests {
     #[test]
     fn a_command_result_round_trips() {
         let why = CommandError::NotMember { node: NODE };
-        for applied in [CommandOutcome::Nothing, CommandOutcome::ReplicationSet { replication_factor: 3 }, CommandOutcome::Refused { why }] {
+        for applied in [
+            CommandOutcome::Nothing,
+            CommandOutcome::ReplicationSet { replication_factor: 3 },
+            CommandOutcome::Refused { why },
+        ] {
             let outcome = AppendOutcome::Governed(applied.into());
             assert_eq!(AppendOutcome::decode(&outcome.encode()), outcome);
         }
@@ -171,7 +177,10 @@ mod tests {
     #[test]
     fn a_rejection_keeps_its_error_class_and_message() {
         let result = |why| MetadataOutcome::from(CommandOutcome::Refused { why });
-        let never = MetadataOutcome::Refused { class: ErrorClass::Refuse, why: "node 2 is not a member of the cluster".to_owned() };
+        let never = MetadataOutcome::Refused {
+            class: ErrorClass::Refuse,
+            why: "node 2 is not a member of the cluster".to_owned(),
+        };
         assert_eq!(result(CommandError::NotMember { node: NODE }), never);
         assert!(matches!(result(CommandError::NotFormed), MetadataOutcome::Refused { class: ErrorClass::Retry, .. }));
     }
@@ -181,7 +190,9 @@ mod tests {
         let fault = |code| CallError::Fault { node: NODE, fault: Fault::of(code) };
         let again = |attempt: &ProposeAttempt| matches!(attempt, ProposeAttempt::Retry(_));
         let unknown = ProposeAttempt::Done(Err(ProposeError::Unknown));
-        assert!(again(&classify_outcome(AppendOutcome::NotLeader(None))) && again(&classify_outcome(AppendOutcome::Busy)));
+        assert!(
+            again(&classify_outcome(AppendOutcome::NotLeader(None))) && again(&classify_outcome(AppendOutcome::Busy))
+        );
         assert!(again(&classify_call_error(NODE, CallError::Unreachable(NODE))));
         assert!(again(&classify_call_error(NODE, fault(FaultCode::Overloaded))));
         assert_eq!(classify_outcome(AppendOutcome::Unknown), unknown);

@@ -1,6 +1,6 @@
 //! Converts the configuration into the settings of `cluster::Formation`.
 
-use millpond::cluster::{SettingsFingerprint, FormationSettings};
+use millpond::cluster::{FormationSettings, SettingsFingerprint};
 use millpond::config::SettingHash;
 
 use crate::context::NodeContext;

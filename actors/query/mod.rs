@@ -5,8 +5,8 @@
 
 pub mod metrics;
 mod peer;
-mod quota;
 mod querier;
+mod quota;
 mod reader;
 mod reply;
 mod tails;
@@ -22,9 +22,9 @@ use millpond::access::{AUDIT_TENANT, TenantLimits};
 use millpond::id::{NodeId, ShardId};
 use millpond::limits;
 use millpond::query::QueryError;
-use millpond::query::responses::LabelEncoding;
 use millpond::query::partial::PartialResult;
-use millpond::query::plan::{OffsetQuery, Query, ShardRequest, ShardOperation};
+use millpond::query::plan::{OffsetQuery, Query, ShardOperation, ShardRequest};
+use millpond::query::responses::LabelEncoding;
 use millpond::query::writer::ResponseWriter;
 use millpond::retention::HiddenRecords;
 use ractor::concurrency::oneshot;
@@ -33,12 +33,12 @@ use tokio::time::{Instant, timeout_at};
 pub use reply::{QueryReply, RemainingReply};
 pub use tails::{Tail, TailRequest};
 
-use crate::links::RpcResponder;
 use crate::context::NodeContext;
+use crate::links::RpcResponder;
 use crate::supervision::{Address, ChildSpec, RestartPolicy, SupervisorActor, SupervisorMessage};
 use peer::PeerReadServer;
+use querier::{Querier, QuerierMessage, QueryJob};
 use quota::TenantQuota;
-use querier::{QueryJob, Querier, QuerierMessage};
 use reader::{ShardReaderFactory, ShardResult};
 
 /// The supervisor's name in the supervision tree.
@@ -192,7 +192,9 @@ impl QueryAdmission {
             let (reply, gathered) = oneshot();
             let (request, reply) = (Box::new(request), reply.into());
             let ask = QueryJob { request, deadline, queued, cost: cost.clone(), reply };
-            self.queriers[querier_index].cast(QuerierMessage::Run { ticket, ask }).map_err(|_| QueryError::Cancelled)?;
+            self.queriers[querier_index]
+                .cast(QuerierMessage::Run { ticket, ask })
+                .map_err(|_| QueryError::Cancelled)?;
             let _cancel = CancelQueryOnDrop { querier: self.queriers[querier_index].clone(), ticket };
             gathered.await.unwrap_or(Err(QueryError::Cancelled))?.into_reply(self.context()).await
         };

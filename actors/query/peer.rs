@@ -18,11 +18,10 @@ use millpond::versioned;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, oneshot};
-use tokio::time::timeout;
 
-use super::reader::{ShardReader, ShardReaderFactory, ShardReadFailure, ShardResult};
+use super::reader::{ShardReadFailure, ShardReader, ShardReaderFactory, ShardResult};
 use super::time_slices::{QueryHandle, SharedQueryScheduler, WeakQueryHandle, track_buffer};
-use crate::links::{RpcResponder, Fault, Links, Method};
+use crate::links::{Fault, Links, Method, RpcResponder};
 
 const VERSION: u8 = 2;
 /// The timeout for delivering a cancellation.
@@ -152,7 +151,11 @@ pub(super) struct PeerReadServer {
 
 impl Default for PeerReadServer {
     fn default() -> Self {
-        Self { permits: Arc::new(Semaphore::new(limits::PEER_SCANS_MAX)), reads: Arc::default(), handles: Arc::default() }
+        Self {
+            permits: Arc::new(Semaphore::new(limits::PEER_SCANS_MAX)),
+            reads: Arc::default(),
+            handles: Arc::default(),
+        }
     }
 }
 
@@ -176,7 +179,8 @@ impl PeerReadServer {
 
     /// Serves a shard read for another node in a background task.
     pub(super) fn serve(&self, readers: &ShardReaderFactory, from: NodeId, body: &[u8], answer: RpcResponder) {
-        let refuse = |answer: RpcResponder, refusal: &ShardReadFailure| answer.send(Err(Fault::application(refusal.encode())));
+        let refuse =
+            |answer: RpcResponder, refusal: &ShardReadFailure| answer.send(Err(Fault::application(refusal.encode())));
         let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
             refuse(answer, &ShardReadFailure::NotNow("its node is serving too many reads for other nodes".to_owned()));
             return;
@@ -238,7 +242,7 @@ async fn read(reader: &ShardReader, asked: &PeerReadRequest) -> Result<Bytes, Sh
             PeerSource::Applied { at_least } => reader.read_applied(asked.shard, &request, at_least).await,
         }
     };
-    let part = timeout(timeout, reading).await.unwrap_or(Err(failed(QueryError::Deadline)))?;
+    let part = tokio::time::timeout(timeout, reading).await.unwrap_or(Err(failed(QueryError::Deadline)))?;
     let ShardResult { partial, held } = part;
     let bytes = partial.encode().map_err(failed)?;
     drop(held);
@@ -285,7 +289,9 @@ mod tests {
     #[test]
     fn an_error_unknown_to_older_versions_is_sent_as_unavailable() {
         let refusal = ShardReadFailure::Failed { error: QueryError::NoRoom { held: 5 }, end: 12 };
-        let ShardReadFailure::Failed { error, end: 12 } = downgrade_error(refusal, ShardId(3)) else { panic!("expected a failed scan") };
+        let ShardReadFailure::Failed { error, end: 12 } = downgrade_error(refusal, ShardId(3)) else {
+            panic!("expected a failed scan")
+        };
         assert!(matches!(error, QueryError::Unavailable { shard: ShardId(3), .. }), "{error}");
         assert!(error.to_string().contains("narrow"), "{error}");
     }

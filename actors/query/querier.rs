@@ -12,17 +12,17 @@ use std::time::Duration;
 use millpond::id::ShardId;
 use millpond::limits;
 use millpond::query::QueryError;
-use millpond::query::responses::QueryTimings;
 use millpond::query::merge::ResultMerger;
 use millpond::query::partial::ScanStats;
 use millpond::query::plan::ShardRequest;
+use millpond::query::responses::QueryTimings;
 use ractor::RpcReplyPort;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::reader::{ShardReader, ShardReaderFactory, ShardResult, micros, run_in_slice};
 use super::time_slices::{QueryHandle, QueryMemory};
-use super::{QueryRequest, QueryReply};
+use super::{QueryReply, QueryRequest};
 use crate::context::NodeContext;
 use crate::supervision::{Actor, ActorError, SelfRef};
 
@@ -112,7 +112,11 @@ impl Actor for Querier {
     type Arguments = ShardReaderFactory;
     type State = QuerierState;
 
-    async fn pre_start(&self, myself: &SelfRef<QuerierMessage>, readers: ShardReaderFactory) -> Result<QuerierState, ActorError> {
+    async fn pre_start(
+        &self,
+        myself: &SelfRef<QuerierMessage>,
+        readers: ShardReaderFactory,
+    ) -> Result<QuerierState, ActorError> {
         Ok(QuerierState { myself: myself.clone(), readers, queries: BTreeMap::new() })
     }
 
@@ -125,7 +129,9 @@ impl Actor for Querier {
         match message {
             QuerierMessage::Run { ticket, ask } => state.start(ticket, ask),
             QuerierMessage::Cancel { ticket } => state.cancel(ticket),
-            QuerierMessage::ShardReadCompleted { ticket, read, outcome } => state.on_read_completed(ticket, read, outcome),
+            QuerierMessage::ShardReadCompleted { ticket, read, outcome } => {
+                state.on_read_completed(ticket, read, outcome)
+            }
             QuerierMessage::Expired { ticket } => state.fail(ticket, QueryError::Deadline),
         }
         Ok(())
@@ -146,9 +152,17 @@ impl QuerierState {
         let since = Instant::now();
         let expired = self.myself.cast_after(deadline - since, QuerierMessage::Expired { ticket });
         let timer = AbortOnDropTask(expired);
-        let results = GatheredResults { request: question, gather, held: cost.reserve(0), queued, since, gather_time: Duration::ZERO };
+        let results = GatheredResults {
+            request: question,
+            gather,
+            held: cost.reserve(0),
+            queued,
+            since,
+            gather_time: Duration::ZERO,
+        };
         let reader = self.readers.reader(cost);
-        let running = RunningQuery { reader, results, deadline, timer, waiting, reads: BTreeMap::new(), last_read_id: 0, reply };
+        let running =
+            RunningQuery { reader, results, deadline, timer, waiting, reads: BTreeMap::new(), last_read_id: 0, reply };
         self.queries.insert(ticket, running);
         self.start_reads(ticket);
     }
@@ -188,7 +202,9 @@ impl QuerierState {
         match next {
             Ok(None) => {}
             Ok(Some(request)) => running.waiting.push_front(ShardRead { shard, number, request: Arc::new(request) }),
-            Err(error) if may_miss && is_shard_failure(&error) => found.gather.add_missing_shard(shard, error.to_string()),
+            Err(error) if may_miss && is_shard_failure(&error) => {
+                found.gather.add_missing_shard(shard, error.to_string())
+            }
             Err(error) => return self.fail(ticket, error),
         }
         self.start_reads(ticket);

@@ -17,7 +17,12 @@ pub(super) struct TenantPermit {
 impl TenantQuota {
     /// Acquires a permit, unless the tenant already holds `tenant_max` or all tenants together hold `total_max`. Requests without a tenant share one
     /// count.
-    pub(super) fn try_acquire(&self, tenant: Option<&Arc<str>>, tenant_max: usize, total_max: usize) -> Option<TenantPermit> {
+    pub(super) fn try_acquire(
+        &self,
+        tenant: Option<&Arc<str>>,
+        tenant_max: usize,
+        total_max: usize,
+    ) -> Option<TenantPermit> {
         let tenant = tenant.cloned().unwrap_or_default();
         let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if open.values().sum::<usize>() >= total_max || open.get(&tenant).is_some_and(|count| *count >= tenant_max) {
@@ -49,7 +54,9 @@ mod tests {
         let (quota, tenant) = (TenantQuota::default(), Arc::from("acme"));
         let mut open: Vec<TenantPermit> = (0..3).map(|_| quota.try_acquire(Some(&tenant), 3, 9).unwrap()).collect();
         assert!(quota.try_acquire(Some(&tenant), 3, 9).is_none());
-        assert!(quota.try_acquire(Some(&Arc::from("other")), 3, 9).is_some() && quota.try_acquire(None, 3, 3).is_none());
+        assert!(
+            quota.try_acquire(Some(&Arc::from("other")), 3, 9).is_some() && quota.try_acquire(None, 3, 3).is_none()
+        );
         open.pop();
         assert!(quota.try_acquire(Some(&tenant), 3, 9).is_some());
         drop(open);

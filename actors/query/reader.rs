@@ -12,9 +12,9 @@ use std::time::Duration;
 use millpond::id::{NodeId, ShardId};
 use millpond::limits;
 use millpond::query::merge::ResultMerger;
-use millpond::query::partial::{ShardReadInfo, PartialResult};
+use millpond::query::partial::{PartialResult, ShardReadInfo};
 use millpond::query::plan::{Query, ShardRequest};
-use millpond::query::scan::{ScanControl, Scan};
+use millpond::query::scan::{Scan, ScanControl};
 use millpond::query::{QueryError, ShardView};
 use millpond::retention::HiddenRecords;
 use millpond::retention::RetentionPolicy;
@@ -23,15 +23,15 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::QueryScope;
-use super::peer::{CancelPeerReadOnDrop, PeerReadRequest, PeerSource, PeerReadId};
-use super::time_slices::{QueryHandle, QueryMemory, TimeSlice, SharedQueryScheduler};
-use crate::state::{LEADER_POLL, LocalReplicaPhase};
+use super::peer::{CancelPeerReadOnDrop, PeerReadId, PeerReadRequest, PeerSource};
+use super::time_slices::{QueryHandle, QueryMemory, SharedQueryScheduler, TimeSlice};
+use crate::context::NodeContext;
 use crate::env::Pool;
 use crate::links::{CallError, FaultCode, Method};
 use crate::messages::{ReadRefusal, ReplicaMessage};
 use crate::query::metrics::QueryMetrics;
 use crate::shards::scrubber::{ScrubberMessage, SuspectFile, scrubber_address};
-use crate::context::NodeContext;
+use crate::state::{LEADER_POLL, LocalReplicaPhase};
 
 /// The timeout for getting a read view from a replica. An election takes longer and is covered by retries.
 const READ_VIEW_TIMEOUT: Duration = Duration::from_millis(950);
@@ -144,14 +144,20 @@ impl ShardReaderFactory {
             |name: &str| scope.tenant.as_ref().is_none_or(|tenants| tenants.split('|').any(|request| request == name));
         let limited = cluster.access().tenants().iter().filter(|(name, _)| request(name));
         let of_tenants = limited.filter_map(|(name, limits)| {
-            Some(HiddenRecords { tenant: Some(name.clone()), matchers: Vec::new(), before: limits.retention_cutoff(now)? })
+            Some(HiddenRecords {
+                tenant: Some(name.clone()),
+                matchers: Vec::new(),
+                before: limits.retention_cutoff(now)?,
+            })
         });
         self.retention.hidden(now).into_iter().chain(of_tenants).chain(scope.hidden()).collect()
     }
 
     /// Creates the merger for a query's partial results.
     pub(super) fn gather(&self, query: Query, scope: &QueryScope) -> ResultMerger {
-        ResultMerger::new(query, scope.tenant.as_deref()).with_hidden(self.hidden(scope)).with_tenant_label(scope.tenant_label)
+        ResultMerger::new(query, scope.tenant.as_deref())
+            .with_hidden(self.hidden(scope))
+            .with_tenant_label(scope.tenant_label)
     }
 
     pub(super) fn context(&self) -> &NodeContext {
@@ -384,7 +390,8 @@ impl ShardReader {
     fn report_corruption(&self, shard: ShardId, error: &QueryError) {
         if let QueryError::Damaged { range: Some(range), .. } = error {
             // If the scrubber is not running, it checks every file soon after it starts.
-            let _ = scrubber_address(&self.context, shard).cast(ScrubberMessage::Check(SuspectFile::Segment(range.first)));
+            let _ =
+                scrubber_address(&self.context, shard).cast(ScrubberMessage::Check(SuspectFile::Segment(range.first)));
         }
     }
 
@@ -492,7 +499,12 @@ impl ShardReader {
 }
 
 /// Advances the scan until it finishes or its time slice ends.
-fn advance(mut running_scan: RunningScan, slice: &TimeSlice, began: Instant, stop: &AtomicBool) -> Result<SliceOutcome, QueryError> {
+fn advance(
+    mut running_scan: RunningScan,
+    slice: &TimeSlice,
+    began: Instant,
+    stop: &AtomicBool,
+) -> Result<SliceOutcome, QueryError> {
     let stopped = || stop.load(Ordering::Relaxed);
     let (at_records, paused, mut looked) = (Cell::new(None), Cell::new(false), began);
     let control = || {
@@ -515,7 +527,11 @@ fn advance(mut running_scan: RunningScan, slice: &TimeSlice, began: Instant, sto
             let RunningScan { scan, mut held, .. } = running_scan;
             let partial = scan.finish();
             let fits = held.try_resize(partial.bytes())?;
-            return Ok(if fits { SliceOutcome::Done(Box::new(ShardResult { partial, held })) } else { SliceOutcome::OutOfMemory });
+            return Ok(if fits {
+                SliceOutcome::Done(Box::new(ShardResult { partial, held }))
+            } else {
+                SliceOutcome::OutOfMemory
+            });
         }
         running_scan.paused = paused.get();
         let must_end = running_scan.paused || stopped();

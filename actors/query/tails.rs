@@ -11,7 +11,7 @@ use millpond::id::ShardId;
 use millpond::limits;
 use millpond::query::QueryError;
 use millpond::query::ast::LogExpr;
-use millpond::query::merge::{ResultRecord, ResultData, records};
+use millpond::query::merge::{ResultData, ResultRecord, records};
 use millpond::query::partial::{PartialData, PartialRecords, PartialResult};
 use millpond::query::plan::{Direction, LogQuery, OffsetQuery, Query, ShardOperation};
 use millpond::query::scheduler::QueryOrigin;
@@ -194,7 +194,8 @@ impl ShardTailer {
     /// Waits for new records and reads them. Returns `None` if no matching record arrives in time.
     async fn read(&mut self) -> Result<Option<TailFrame>, QueryError> {
         let limit = limits::TAIL_RECORDS_PER_FRAME;
-        let want = ShardOperation::Offsets(OffsetQuery { logs: Some(self.logs.clone()), from: Some(self.cursor), limit });
+        let want =
+            ShardOperation::Offsets(OffsetQuery { logs: Some(self.logs.clone()), from: Some(self.cursor), limit });
         let request = Arc::new(self.scope.request(want, self.readers.hidden(&self.scope)));
         let deadline = Instant::now() + limits::QUERY_DEADLINE;
         let asked = Instant::now();
@@ -236,7 +237,11 @@ impl ShardTailer {
 fn found(partial: PartialResult) -> Result<PartialRecords, QueryError> {
     match partial.found {
         PartialData::Records(found) => Ok(found),
-        PartialData::Counts(_) | PartialData::Folds(_) | PartialData::Texts(_) | PartialData::Series(_) | PartialData::Overview(_) => {
+        PartialData::Counts(_)
+        | PartialData::Folds(_)
+        | PartialData::Texts(_)
+        | PartialData::Series(_)
+        | PartialData::Overview(_) => {
             let why = "the result type does not match the request".to_owned();
             Err(QueryError::Codec { what: "partial result".to_owned(), version: None, why })
         }

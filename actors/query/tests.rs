@@ -8,31 +8,31 @@ use axum::response::Response;
 use http_body_util::BodyExt as _;
 use millpond::config::Config;
 use millpond::consensus::Role;
-use millpond::id::{BootId, Index, IdempotencyKey, NodeId, DataDirId, Term};
+use millpond::id::{BootId, DataDirId, IdempotencyKey, Index, NodeId, Term};
 use millpond::label::Labels;
 use millpond::query::ShardView;
-use millpond::query::responses::{LabelEncoding, offsets_ndjson};
 use millpond::query::ast::Expr;
 use millpond::query::merge::{ResultRecord, records};
 use millpond::query::parser;
 use millpond::query::partial::PartialData;
 use millpond::query::plan::RangeParameters;
+use millpond::query::responses::{LabelEncoding, offsets_ndjson};
 use millpond::record::{Record, StreamRecords};
 use millpond::shard::{Command, Shard, ShardOptions, SubBatch};
 use millpond::storage::lossy::LossyDisk;
 use tokio::sync::Semaphore;
 
 use super::*;
-use crate::state::{NodeState, LocalReplicaPhase};
-use crate::env::knobs::Knobs;
-use crate::env::{Env, InlineBlocking};
-use crate::host::system::{SystemClock, ProcessExit, SystemRandom, NoPeers};
-use crate::links::Links;
-use crate::messages::{ReadRefusal, ReplicaMessage};
 use crate::context::group_dir::GroupDirs;
 use crate::context::memory::MemoryPools;
 use crate::context::transfers::Transfers;
-use crate::supervision::{Actor, ActorError, SelfRef, Root, TreeHandle, TreeIdentity, spawn_root};
+use crate::env::knobs::Knobs;
+use crate::env::{Env, InlineBlocking};
+use crate::host::system::{NoPeers, ProcessExit, SystemClock, SystemRandom};
+use crate::links::Links;
+use crate::messages::{ReadRefusal, ReplicaMessage};
+use crate::state::{LocalReplicaPhase, NodeState};
+use crate::supervision::{Actor, ActorError, Root, SelfRef, TreeHandle, TreeIdentity, spawn_root};
 
 /// Sends a GET request to the query routes as a caller with full access.
 async fn http_get(admission: &QueryAdmission, address: &str) -> Response {
@@ -117,10 +117,14 @@ impl TestNode {
             (0..shards).map(|id| Arc::new(Mutex::new(Shard::new(ShardId(id), ShardOptions::default())))).collect();
         let mut specs = vec![admission.supervisor(&context)];
         for (id, shard) in (0..).map(ShardId).zip(&held) {
-            let (address, context, shard) = (context.state.shards().replica(id).unwrap(), context.clone(), shard.clone());
-            specs.push(ChildSpec::new(&address, RestartPolicy::ISOLATED, move || (FakeReplica, (id, context.clone(), shard.clone()))));
+            let (address, context, shard) =
+                (context.state.shards().replica(id).unwrap(), context.clone(), shard.clone());
+            specs.push(ChildSpec::new(&address, RestartPolicy::ISOLATED, move || {
+                (FakeReplica, (id, context.clone(), shard.clone()))
+            }));
         }
-        let root = spawn_root(&context.tree.register(crate::supervision::ROOT, None), SupervisorActor, specs).await.unwrap();
+        let root =
+            spawn_root(&context.tree.register(crate::supervision::ROOT, None), SupervisorActor, specs).await.unwrap();
         let node = Self { admission, context, shards: held, entries: 0, _root: root };
         (0..shards).for_each(|id| node.set_leader(id, Some(NODE)));
         node
@@ -159,7 +163,13 @@ impl TestNode {
     async fn query(&self, text: &str, partial: bool) -> Result<serde_json::Value, QueryError> {
         let parameters = RangeParameters { start: 0, end: 1_000, limit: Some(5_000), ..RangeParameters::default() };
         let query = Query::range(text, parameters)?;
-        let question = QueryRequest { query, scope: QueryScope::default(), partial, encoding: LabelEncoding::Folded, explain: false };
+        let question = QueryRequest {
+            query,
+            scope: QueryScope::default(),
+            partial,
+            encoding: LabelEncoding::Folded,
+            explain: false,
+        };
         Ok(serde_json::from_slice(&self.admission.query(question).await?.whole()).unwrap())
     }
 
@@ -316,7 +326,12 @@ async fn records_can_be_read_by_offset_from_the_leader_or_the_local_replica() {
     let mut node = TestNode::start(1).await;
     node.store(0, 1, &["a", "b", "c"]);
     let read = |source| {
-        node.admission.records(ShardId(0), OffsetQuery { logs: None, from: Some(1), limit: 9 }, source, QueryScope::default())
+        node.admission.records(
+            ShardId(0),
+            OffsetQuery { logs: None, from: Some(1), limit: 9 },
+            source,
+            QueryScope::default(),
+        )
     };
     for source in [ReadSource::Leader, ReadSource::Local] {
         let page = read(source).await.unwrap();

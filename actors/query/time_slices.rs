@@ -12,16 +12,16 @@ use bytes::Bytes;
 use millpond::limits;
 use millpond::query::QueryError;
 use millpond::query::scan::ScanControl;
-use millpond::query::scheduler::{self, SchedulerLimits, QueryOrigin, QueryId, SchedulerTicket, WaitReason};
+use millpond::query::scheduler::{self, QueryId, QueryOrigin, SchedulerLimits, SchedulerTicket, WaitReason};
 use ractor::concurrency::oneshot;
 use tokio::sync::oneshot::Sender;
 use tokio::time::{Instant, timeout};
 
 use super::reader::micros;
-use crate::metrics::GaugeGuard;
-use crate::query::metrics::QueryMetrics;
 use crate::context::NodeContext;
 use crate::context::memory::MemoryReservation;
+use crate::metrics::GaugeGuard;
+use crate::query::metrics::QueryMetrics;
 
 /// The query scheduler of a node. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -218,7 +218,8 @@ impl QueryHandle {
             ticket
         });
         let request = Instant::now();
-        let mut time_slice = TimeSlice { cost: self.clone(), ticket, state: SliceState::Waiting, requested_at: request, began: request };
+        let mut time_slice =
+            TimeSlice { cost: self.clone(), ticket, state: SliceState::Waiting, requested_at: request, began: request };
         loop {
             match timeout(limits::QUERY_MEMORY_WAIT, &mut given).await {
                 Ok(stage) => {
@@ -340,7 +341,8 @@ pub(super) struct QueryMemory {
 impl QueryMemory {
     /// Resizes the reservation without checking limits.
     pub(super) fn resize(&mut self, bytes: usize) {
-        let (before, QueryHandleInner { scheduler, number }) = (std::mem::replace(&mut self.bytes, bytes), &*self.handle.0);
+        let (before, QueryHandleInner { scheduler, number }) =
+            (std::mem::replace(&mut self.bytes, bytes), &*self.handle.0);
         if bytes < before {
             scheduler.update(|state| state.core.adjust_memory(*number, 0, (before - bytes) as u64));
         } else if bytes > before {

@@ -2,8 +2,8 @@
 
 use super::Service;
 use crate::audit::{Audit, AuditWriter, AuditWriterArguments};
-use crate::ingest::IngestAdmission;
 use crate::context::NodeContext;
+use crate::ingest::IngestAdmission;
 use crate::supervision::{ChildSpec, ROOT};
 
 /// Creates the handle through which events are recorded.

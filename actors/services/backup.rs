@@ -3,9 +3,9 @@
 use super::Service;
 use crate::backup::metrics::BackupMetrics;
 use crate::backup::{Backups, seal};
+use crate::context::NodeContext;
 use crate::links::Method;
 use crate::listeners::http::admin;
-use crate::context::NodeContext;
 
 pub fn service(context: &NodeContext, backups: &Backups) -> Service {
     context.metrics.register::<BackupMetrics>();

@@ -11,9 +11,17 @@ use crate::tls::watch::{CertificateWatcher, CertificatesArguments};
 
 /// Without TLS, the service has no actor.
 pub fn service(context: &NodeContext, tls: Option<Tls>) -> Service {
-    let (service, env, metrics) = (Service::new("certificates"), context.env.clone(), context.metrics.of::<TlsMetrics>());
+    let (service, env, metrics) =
+        (Service::new("certificates"), context.env.clone(), context.metrics.of::<TlsMetrics>());
     let Some(tls) = tls else { return service };
-    service.child(ChildSpec::new(&context.tree.register("certificates", Some(ROOT)), context.env.knobs.isolated, move || {
-        (CertificateWatcher, CertificatesArguments { tls: tls.clone(), env: env.clone(), metrics: Arc::clone(&metrics) })
-    }))
+    service.child(ChildSpec::new(
+        &context.tree.register("certificates", Some(ROOT)),
+        context.env.knobs.isolated,
+        move || {
+            (
+                CertificateWatcher,
+                CertificatesArguments { tls: tls.clone(), env: env.clone(), metrics: Arc::clone(&metrics) },
+            )
+        },
+    ))
 }

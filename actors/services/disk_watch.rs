@@ -1,9 +1,9 @@
 //! The service that measures disk usage.
 
 use super::Service;
+use crate::context::NodeContext;
 use crate::host::disk_watch::{DiskWatch, DiskWatchArguments};
 use crate::host::metrics;
-use crate::context::NodeContext;
 use crate::supervision::{ChildSpec, ROOT};
 
 pub fn service(context: &NodeContext) -> Service {

@@ -6,12 +6,12 @@ use millpond::config::Routing;
 use millpond::routing::RoutingStrategy;
 
 use super::Service;
+use crate::context::NodeContext;
 use crate::ingest::IngestAdmission;
 use crate::ingest::ingester::{Ingester, IngesterArguments, IngesterMessage};
 use crate::ingest::metrics::IngestMetrics;
 use crate::listeners::http;
 use crate::listeners::ingest_handler::IngestHandler;
-use crate::context::NodeContext;
 use crate::supervision::{Address, ChildSpec};
 
 const SUPERVISOR: &str = "ingest";
@@ -19,14 +19,20 @@ const SUPERVISOR: &str = "ingest";
 /// Creates the handle through which records are submitted. There is one ingester for each worker thread.
 pub fn admission(context: &NodeContext) -> IngestAdmission {
     let address = |number| context.tree.register(&format!("ingester-{number}"), Some(SUPERVISOR));
-    IngestAdmission::new(context.memory.requests.clone(), (0..context.env.blocking.workers()).map(address).collect(), context.state.clone())
+    IngestAdmission::new(
+        context.memory.requests.clone(),
+        (0..context.env.blocking.workers()).map(address).collect(),
+        context.state.clone(),
+    )
 }
 
 pub fn service(context: &NodeContext, admission: &IngestAdmission, handler: &IngestHandler) -> Service {
     context.metrics.register::<IngestMetrics>();
     let (for_child, admission) = (context.clone(), admission.clone());
     Service::new(SUPERVISOR)
-        .supervisor(context, move || admission.ingesters().iter().map(|address| ingester(&for_child, address)).collect())
+        .supervisor(context, move || {
+            admission.ingesters().iter().map(|address| ingester(&for_child, address)).collect()
+        })
         .routes(http::ingest::routes(handler.clone()))
 }
 

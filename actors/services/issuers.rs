@@ -1,9 +1,9 @@
 //! The service for external token issuers: refreshes their keys and serves sign-in.
 
 use super::Service;
+use crate::context::NodeContext;
 use crate::issuers::{Issuers, IssuersActor};
 use crate::listeners::http::admin::login;
-use crate::context::NodeContext;
 use crate::supervision::{ChildSpec, ROOT};
 
 /// Without configured issuers, the service has routes but no actor.

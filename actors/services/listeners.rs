@@ -4,13 +4,13 @@ use millpond::limits;
 use tokio::sync::watch;
 
 use super::Service;
+use crate::context::NodeContext;
 use crate::host::descriptors;
 use crate::listeners::http::server::listener::{HttpArguments, HttpListener, ListenerSockets};
 use crate::listeners::http::server::service::HttpService;
 use crate::listeners::http::server::slots::ConnectionSlots;
 use crate::listeners::metrics::ListenerMetrics;
 use crate::listeners::port_listener::PortListener;
-use crate::context::NodeContext;
 use crate::supervision::{ChildSpec, RestartPolicy};
 
 const SUPERVISOR: &str = "listeners";

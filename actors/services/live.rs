@@ -1,10 +1,10 @@
 //! The service that lets operators watch actors, replicas and transfers on any node. It has no actor, so it works while actors fail.
 
 use super::Service;
+use crate::context::NodeContext;
 use crate::links::Method;
 use crate::listeners::http::admin;
 use crate::live::{LiveUpdates, peers};
-use crate::context::NodeContext;
 
 pub fn service(context: &NodeContext) -> Service {
     let live = LiveUpdates::new(context.clone());

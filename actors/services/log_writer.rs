@@ -5,9 +5,9 @@ use std::sync::Mutex;
 use millpond::storage::wal::Wal;
 
 use super::Service;
-use crate::wal_writer::{WalWriter, WalWriterArguments, WalMetrics};
 use crate::context::NodeContext;
 use crate::supervision::{ChildSpec, RestartPolicy};
+use crate::wal_writer::{WalMetrics, WalWriter, WalWriterArguments};
 
 /// `wal` must be recovered and synced. The log writer is never restarted: if it fails, the node stops.
 pub fn service(context: &NodeContext, wal: Wal) -> Service {

@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
-use millpond::cluster::{Generations, Formation, NodeIdentity};
+use millpond::cluster::{Formation, Generations, NodeIdentity};
 use tokio::sync::watch;
 
 use super::Service;
-use crate::links::Method;
-use crate::listeners::http::admin::{access, cluster, nodes};
-use crate::metadata::{Handshake, MetadataSupervisor, MetadataArguments, MetadataMessage, propose, leadership, settings};
 use crate::context::NodeContext;
 use crate::context::registry::SharedRegistry;
+use crate::links::Method;
+use crate::listeners::http::admin::{access, cluster, nodes};
+use crate::metadata::{
+    Handshake, MetadataArguments, MetadataMessage, MetadataSupervisor, leadership, propose, settings,
+};
 use crate::supervision::{Address, ChildSpec, ROOT, RestartPolicy};
 
 /// Gives other services access to the metadata actor and to the handshake that it publishes.
@@ -25,7 +27,10 @@ impl MetadataHandle {
     pub fn new(context: &NodeContext, identity: NodeIdentity, generations: Generations) -> Self {
         let formation = Formation::new(settings(context), identity).with_generations(generations);
         let greeting = Handshake::new(formation, context.env.boot, Arc::clone(&context.build));
-        Self { address: context.tree.register("metadata", Some(ROOT)), greeting: watch::Sender::new(Arc::new(greeting)) }
+        Self {
+            address: context.tree.register("metadata", Some(ROOT)),
+            greeting: watch::Sender::new(Arc::new(greeting)),
+        }
     }
 
     pub(super) fn greeting(&self) -> watch::Receiver<Arc<Handshake>> {

@@ -34,10 +34,10 @@ mod tests;
 
 use std::sync::Arc;
 
+use crate::context::NodeContext;
 use crate::inbound::{DuplicatePeerMethod, PeerCall, PeerMethodHandler, PeerMethods};
 use crate::links::Method;
 use crate::listeners::http::routes::Routes;
-use crate::context::NodeContext;
 use crate::supervision::{ChildSpec, ROOT, RestartPolicy, SupervisorActor, SupervisorMessage};
 
 /// Creates a child spec once the peer methods of all services are known.
@@ -69,7 +69,11 @@ impl Service {
     }
 
     /// Adds a vital supervisor that has the service's name and no work of its own. Each of its incarnations calls `children`.
-    pub fn supervisor(self, context: &NodeContext, children: impl Fn() -> Vec<ChildSpec> + Send + Sync + 'static) -> Self {
+    pub fn supervisor(
+        self,
+        context: &NodeContext,
+        children: impl Fn() -> Vec<ChildSpec> + Send + Sync + 'static,
+    ) -> Self {
         let address = context.tree.register::<SupervisorMessage>(self.name, Some(ROOT));
         self.child(ChildSpec::new(&address, RestartPolicy::VITAL, move || (SupervisorActor, children())))
     }

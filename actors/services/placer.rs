@@ -1,10 +1,10 @@
 //! The service that plans replica moves and balances leadership.
 
 use super::Service;
+use crate::context::NodeContext;
 use crate::links::Method;
 use crate::metadata::placer::report::NodeReport;
 use crate::metadata::placer::{Placer, PlacerMessage, PlanReply};
-use crate::context::NodeContext;
 use crate::supervision::{ChildSpec, ROOT};
 
 pub fn service(context: &NodeContext) -> Service {

@@ -1,12 +1,12 @@
 //! The service that runs queries for clients and scans shards for peers.
 
 use super::Service;
+use crate::context::NodeContext;
 use crate::inbound::PeerCall;
 use crate::links::Method;
 use crate::listeners::http;
 use crate::query::metrics::QueryMetrics;
 use crate::query::{QueryAdmission, SUPERVISOR};
-use crate::context::NodeContext;
 
 pub fn service(context: &NodeContext, queries: &QueryAdmission) -> Service {
     context.metrics.register::<QueryMetrics>();
@@ -16,5 +16,7 @@ pub fn service(context: &NodeContext, queries: &QueryAdmission) -> Service {
         .routes(http::query::routes(queries.clone()))
         .peer_method(Method::Scan, queries, read)
         .peer_method(Method::Records, queries, read)
-        .peer_method(Method::Leave, queries, |queries, call| queries.cancel_peer_read(call.from, &call.body, call.answer))
+        .peer_method(Method::Leave, queries, |queries, call| {
+            queries.cancel_peer_read(call.from, &call.body, call.answer)
+        })
 }

@@ -4,6 +4,9 @@ use bytes::{Buf, Bytes};
 use millpond::id::ShardId;
 
 use super::Service;
+use crate::context::NodeContext;
+use crate::context::group_dir::GroupDir;
+use crate::context::registry::SharedRegistry;
 use crate::inbound::PeerCall;
 use crate::links::{Fault, Method};
 use crate::listeners::http::admin;
@@ -11,9 +14,6 @@ use crate::messages::ReplicaMessage;
 use crate::messages::append::AppendReply;
 use crate::shards::copies::{blocks, source};
 use crate::shards::{Shards, ShardsArguments, metrics};
-use crate::context::NodeContext;
-use crate::context::group_dir::GroupDir;
-use crate::context::registry::SharedRegistry;
 use crate::supervision::{ChildSpec, ROOT, RestartPolicy};
 
 pub fn service(context: &NodeContext, registry: SharedRegistry) -> Service {
@@ -24,7 +24,9 @@ pub fn service(context: &NodeContext, registry: SharedRegistry) -> Service {
         .child(ChildSpec::new(&address, RestartPolicy::VITAL, move || (Shards, arguments.clone())))
         .routes(admin::shards::routes(context.clone()))
         .peer_method(Method::Append, context, append)
-        .peer_method(Method::Manifest, context, |context, call| source::manifest(context, call.from, call.body, call.answer))
+        .peer_method(Method::Manifest, context, |context, call| {
+            source::manifest(context, call.from, call.body, call.answer)
+        })
         .peer_method(Method::Chunk, context, |context, call| source::chunk(context, call.from, call.body, call.answer))
         .peer_method(Method::Block, context, |context, call| blocks::serve(context, &call.body, call.answer))
 }

@@ -7,13 +7,17 @@ use prometheus_client::metrics::info::Info;
 use super::Service;
 use super::metadata::MetadataHandle;
 use crate::backup::Backups;
+use crate::context::NodeContext;
 use crate::listeners::http::admin::ops;
 use crate::listeners::http::web;
-use crate::context::NodeContext;
 use crate::supervision;
 
 pub fn service(context: &NodeContext, metadata: &MetadataHandle, backups: &Backups) -> Service {
-    context.metrics.insert("build", "The version of this node", Info::new([("version", context.build.version.clone())]));
+    context.metrics.insert(
+        "build",
+        "The version of this node",
+        Info::new([("version", context.build.version.clone())]),
+    );
     context.state.register_metrics(&context.metrics, Arc::clone(&context.env.clock));
     context.memory.register_metrics(&context.metrics);
     supervision::metrics::register(&context.metrics, &context.tree);

@@ -16,11 +16,11 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::boot::{DataDir, BootHandles, assemble};
+use crate::boot::{BootHandles, DataDir, assemble};
 use crate::clock::Clock;
 use crate::env::Env;
 use crate::env::knobs::Knobs;
-use crate::host::system::{SystemClock, ProcessExit, SystemRandom, SystemThreads, NoPeers};
+use crate::host::system::{NoPeers, ProcessExit, SystemClock, SystemRandom, SystemThreads};
 use crate::links::tests::detached_answer;
 use crate::listeners::http::auth::ConnectionInfo;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass};

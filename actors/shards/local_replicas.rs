@@ -118,9 +118,12 @@ mod tests {
         assert_eq!(replicas.state(SHARD, ReplicaId(5)).unwrap(), LocalReplicaState::Started(members));
         assert!(replicas.mark_removed(SHARD, ReplicaId(5)) && !replicas.mark_removed(SHARD, ReplicaId(5)));
         replicas.add(SHARD, ReplicaId(9), &Members::default());
-        for (replica, state) in
-            [(5, LocalReplicaState::Removed), (7, LocalReplicaState::Removed), (9, LocalReplicaState::Started(Members::default())), (10, LocalReplicaState::New)]
-        {
+        for (replica, state) in [
+            (5, LocalReplicaState::Removed),
+            (7, LocalReplicaState::Removed),
+            (9, LocalReplicaState::Started(Members::default())),
+            (10, LocalReplicaState::New),
+        ] {
             assert_eq!(replicas.state(SHARD, ReplicaId(replica)).unwrap(), state, "replica {replica}");
         }
     }

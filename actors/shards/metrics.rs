@@ -6,8 +6,8 @@ use millpond::consensus::Role;
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::Counter;
 
-use crate::state::{NodeState, FollowerProgress, ReplicaReport};
 use crate::metrics::{CounterFamily, DurationHistogram, MetricSet, Metrics};
+use crate::state::{FollowerProgress, NodeState, ReplicaReport};
 
 /// Metrics of commits, seals, compaction and retention.
 #[derive(Debug)]

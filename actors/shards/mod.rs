@@ -8,9 +8,9 @@
 //! it starts its shards again and resumes pending deletions. No data is lost.
 
 pub mod copies;
+pub mod local_replicas;
 pub mod metrics;
 pub mod replica;
-pub mod local_replicas;
 pub mod scrubber;
 pub mod sealer;
 pub mod snapshotter;
@@ -20,27 +20,27 @@ use std::sync::Arc;
 
 use millpond::class::ErrorClass;
 use millpond::cluster::ClusterState;
+use millpond::compaction;
 use millpond::entry::Members;
 use millpond::id::{NodeId, ReplicaId, ShardId};
 use millpond::limits;
-use millpond::compaction;
 use millpond::storage::snapshot_transfer;
 
-use crate::state::ReplicaReport as SeatStanding;
-use crate::state::heads::{HeadLimits, HeadUsage};
-use crate::env::ExitReason;
-use crate::wal_writer::WalWriterMessage;
-use crate::messages::ReplicaMessage;
-use crate::shards::copies::fetcher::fetcher_spec;
-use crate::shards::replica::{ReplicaActor, ReplicaArguments};
-use crate::shards::local_replicas::{LocalReplicas, LocalReplicaState};
-use crate::shards::scrubber::{scrubber_address, scrubber_spec};
-use crate::shards::sealer::{Sealer, SealerArguments};
-use crate::shards::snapshotter::{Snapshotter, SnapshotterArguments};
 use crate::context::NodeContext;
 use crate::context::group_dir::GroupDir;
 use crate::context::registry::SharedRegistry;
+use crate::env::ExitReason;
+use crate::messages::ReplicaMessage;
+use crate::shards::copies::fetcher::fetcher_spec;
+use crate::shards::local_replicas::{LocalReplicaState, LocalReplicas};
+use crate::shards::replica::{ReplicaActor, ReplicaArguments};
+use crate::shards::scrubber::{scrubber_address, scrubber_spec};
+use crate::shards::sealer::{Sealer, SealerArguments};
+use crate::shards::snapshotter::{Snapshotter, SnapshotterArguments};
+use crate::state::ReplicaReport as SeatStanding;
+use crate::state::heads::{HeadLimits, HeadUsage};
 use crate::supervision::{Actor, ActorError, ChildSpec, Children, SelfRef, SupervisorActor, SupervisorMessage};
+use crate::wal_writer::WalWriterMessage;
 use tokio::time::Instant;
 
 #[derive(Debug)]
@@ -132,9 +132,22 @@ impl Actor for Shards {
             while watcher.cast(ShardsMessage::ClusterChanged).is_ok() && cluster.changed().await.is_ok() {}
         });
         // Resume the deletions that an earlier incarnation did not finish.
-        let replicas = local_replicas.removed().map(|(shard, replica)| (shard, RunningReplica::new(replica, RunPhase::Stopping))).collect();
+        let replicas = local_replicas
+            .removed()
+            .map(|(shard, replica)| (shard, RunningReplica::new(replica, RunPhase::Stopping)))
+            .collect();
         let (children, myself) = (Children::new(myself), myself.clone());
-        Ok(ShardsState { myself, context, registry, write_lock, children, local_replicas, saving: false, replicas, ticks: 0 })
+        Ok(ShardsState {
+            myself,
+            context,
+            registry,
+            write_lock,
+            children,
+            local_replicas,
+            saving: false,
+            replicas,
+            ticks: 0,
+        })
     }
 
     async fn handle(
@@ -196,7 +209,9 @@ impl ShardsState {
             if self.replicas.contains_key(&shard) || assigned_replicas.get(&shard) != Some(&replica) {
                 continue;
             }
-            let LocalReplicaState::Started(initial_members) = self.local_replicas.state(shard, replica)? else { continue };
+            let LocalReplicaState::Started(initial_members) = self.local_replicas.state(shard, replica)? else {
+                continue;
+            };
             let leads_first = preferred.get(&shard) == Some(&self.context.env.node) && !initial_members.is_empty();
             let group = GroupConfig { shard, id: replica, initial_members, locations: BTreeMap::new(), leads_first };
             self.children.add(shard_spec(&self.context, group));
@@ -207,7 +222,11 @@ impl ShardsState {
 
     /// Returns the replica list with new replicas added and removed ones marked. A replica counts as removed only if the cluster has
     /// allocated its id and no longer assigns it here. A higher id means that this node's cluster state is behind.
-    fn next_local_replicas(&self, cluster: &ClusterState, assigned_replicas: &BTreeMap<ShardId, ReplicaId>) -> Result<LocalReplicas, ActorError> {
+    fn next_local_replicas(
+        &self,
+        cluster: &ClusterState,
+        assigned_replicas: &BTreeMap<ShardId, ReplicaId>,
+    ) -> Result<LocalReplicas, ActorError> {
         let mut next = self.local_replicas.clone();
         let highest = cluster.replica_ids().highest();
         for (shard, replica) in self.local_replicas.live() {
@@ -246,7 +265,10 @@ impl ShardsState {
         let next = match outcome {
             Ok(next) => next,
             Err((ErrorClass::Fatal | ErrorClass::Refuse, error)) => {
-                self.context.env.halt.halt(ExitReason::Wal, &format!("cannot write the list of local replicas: {error}"));
+                self.context
+                    .env
+                    .halt
+                    .halt(ExitReason::Wal, &format!("cannot write the list of local replicas: {error}"));
                 return;
             }
             Err((ErrorClass::Retry, error)) => {
@@ -266,7 +288,9 @@ impl ShardsState {
     fn delete_removed(&mut self) -> Result<(), ActorError> {
         for (&shard, running) in &mut self.replicas {
             let name = shard.to_string();
-            if running.phase == RunPhase::Running && self.local_replicas.state(shard, running.replica)? == LocalReplicaState::Removed {
+            if running.phase == RunPhase::Running
+                && self.local_replicas.state(shard, running.replica)? == LocalReplicaState::Removed
+            {
                 running.phase = RunPhase::Stopping;
                 tracing::info!(name: "replica_removed", %shard, replica = running.replica.0, "replica removed from this node");
                 self.children.remove(&name, "its replica was removed from this node");
@@ -285,7 +309,10 @@ impl ShardsState {
                 let disk = Arc::clone(&self.context.env.disk);
                 let panicked = ShardsMessage::FilesDeleted(shard, Err("deleting the files panicked".to_owned()));
                 self.context.group_dirs.of(shard).run_for(&self.context.env, &self.myself, panicked, move || {
-                    ShardsMessage::FilesDeleted(shard, snapshot_transfer::clear(&*disk, shard).map_err(|error| error.to_string()))
+                    ShardsMessage::FilesDeleted(
+                        shard,
+                        snapshot_transfer::clear(&*disk, shard).map_err(|error| error.to_string()),
+                    )
                 });
             }
         }
@@ -294,7 +321,9 @@ impl ShardsState {
 
     /// Schedules a retry if files could not be deleted or are still leased.
     fn files_deleted(&mut self, shard: ShardId, outcome: Result<bool, String>) {
-        let Some(running) = self.replicas.get_mut(&shard).filter(|running| running.phase == RunPhase::Deleting) else { return };
+        let Some(running) = self.replicas.get_mut(&shard).filter(|running| running.phase == RunPhase::Deleting) else {
+            return;
+        };
         if outcome == Ok(true) {
             self.replicas.remove(&shard);
             return;
@@ -323,7 +352,9 @@ impl ShardsState {
     /// Requests seals of the largest heads that this node leads, if it or a peer exceeds its head memory limit.
     fn relieve_memory(&self) {
         let (node_state, head_limits) = (&self.context.state, head_limits(&self.context));
-        if !head_limits.pressure(node_state.shards().heads(&head_limits)).asks && !node_state.peers().any_requests_seal() {
+        if !head_limits.pressure(node_state.shards().heads(&head_limits)).asks
+            && !node_state.peers().any_requests_seal()
+        {
             return;
         }
         let cluster = node_state.cluster().borrow().clone();
@@ -353,7 +384,10 @@ pub fn head_limits(context: &NodeContext) -> HeadLimits {
 /// Returns the shard replicas that the cluster assigns to this node.
 fn assigned_replicas(cluster: &ClusterState, context: &NodeContext) -> BTreeMap<ShardId, ReplicaId> {
     let assigned_replicas = cluster.assignments(context.env.node, context.data_dir_id).into_iter();
-    assigned_replicas.filter(|(shard, _)| *shard != ShardId::METADATA).map(|(shard, duty)| (shard, duty.replica())).collect()
+    assigned_replicas
+        .filter(|(shard, _)| *shard != ShardId::METADATA)
+        .map(|(shard, duty)| (shard, duty.replica()))
+        .collect()
 }
 
 /// Returns the spec of `shard-N`, which supervises one shard's actors. They restart one-for-one, so a replica crash does not restart its
@@ -424,14 +458,19 @@ pub fn replica_spec(context: &NodeContext, group: GroupConfig, dir: &GroupDir) -
     let (context, dir) = (context.clone(), dir.clone());
     ChildSpec::new(&address, context.env.knobs.isolated, move || {
         let parent = shard.to_string();
-        let sealer = (shard != ShardId::METADATA).then(|| context.tree.register(&format!("{shard}/sealer"), Some(&parent)));
+        let sealer =
+            (shard != ShardId::METADATA).then(|| context.tree.register(&format!("{shard}/sealer"), Some(&parent)));
         let retention = context.config.cluster.retention.policy(context.state.shards().count());
         let arguments = ReplicaArguments {
             group: group.clone(),
             head_limits: head_limits(&context),
             dir: dir.clone(),
             head_age_max: context.config.node.limits.head_age_max.0,
-            compaction: compaction::CompactionPolicy::new(context.env.knobs.compaction, retention.age, retention.shard_bytes),
+            compaction: compaction::CompactionPolicy::new(
+                context.env.knobs.compaction,
+                retention.age,
+                retention.shard_bytes,
+            ),
             retention: Arc::new(retention),
             compaction_slots: Arc::clone(&context.compaction_permit),
             sealer,

@@ -16,24 +16,24 @@ use millpond::consensus::Role;
 use millpond::entry::SegmentMeta;
 use millpond::id::{Index, NodeId, Offset, ShardId};
 use millpond::limits;
-use millpond::storage::snapshot_transfer;
 use millpond::storage::disk::Disk;
-use millpond::storage::repair::{self, SegmentHealth, Damage, ScrubTargets, RepairOutcome, ScrubStep, RepairError};
+use millpond::storage::repair::{self, Damage, RepairError, RepairOutcome, ScrubStep, ScrubTargets, SegmentHealth};
 use millpond::storage::segment::Segment;
-use millpond::transfer::repair::{Replacement, DamagedFile, diverging, replacements};
-use millpond::transfer::wire::{SnapshotManifest, ManifestRequest};
+use millpond::storage::snapshot_transfer;
+use millpond::transfer::repair::{DamagedFile, Replacement, diverging, replacements};
+use millpond::transfer::wire::{ManifestRequest, SnapshotManifest};
 use millpond_api::moves::TransferKind;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::state::{LocalReplicaPhase, ReplicaReport};
+use crate::context::NodeContext;
+use crate::context::group_dir::GroupDir;
 use crate::links::Method;
 use crate::messages::ReplicaMessage;
 use crate::shards::copies::fetcher::{FetchReply, FetcherMessage, fetcher_address};
 use crate::shards::metrics::{ScrubMetrics, TransferMetrics};
-use crate::context::NodeContext;
-use crate::context::group_dir::GroupDir;
+use crate::state::{LocalReplicaPhase, ReplicaReport};
 use crate::supervision::{Actor, ActorError, Address, ChildSpec, SelfRef};
 
 /// A file that may be damaged.
@@ -301,7 +301,9 @@ impl ScrubWorker {
         }
         // Find the segments that do not open first, because none of their records can be read.
         for meta in files.segments.iter().copied() {
-            if let ScrubStep::Damaged(_) = self.with_dir_lock(move |disk, shard| Ok(repair::start_scrub(disk, shard, &meta)?)).await? {
+            if let ScrubStep::Damaged(_) =
+                self.with_dir_lock(move |disk, shard| Ok(repair::start_scrub(disk, shard, &meta)?)).await?
+            {
                 self.report_suspect(SuspectFile::Segment(meta.from));
             }
         }
@@ -353,7 +355,8 @@ impl ScrubWorker {
     /// Returns the other nodes that have a replica of the group.
     fn sources(&self) -> Vec<NodeId> {
         let ScrubberArguments { shard, context, .. } = &self.arguments;
-        let homes: BTreeSet<NodeId> = context.state.cluster().borrow().replica_locations(*shard).into_values().collect();
+        let homes: BTreeSet<NodeId> =
+            context.state.cluster().borrow().replica_locations(*shard).into_values().collect();
         homes.into_iter().filter(|node| *node != context.env.node).take(limits::TRANSFER_SOURCES_MAX).collect()
     }
 
@@ -381,7 +384,9 @@ impl ScrubWorker {
         let assess = move |disk: &dyn Disk, shard: ShardId| {
             let named = repair::scrub_targets(disk, shard)?.segments;
             let holds = named.iter().find(|meta| meta.from <= offset && offset <= meta.to);
-            holds.map_or(Ok(SegmentHealth::Unreferenced), |meta| repair::check_segment(disk, shard, (meta.from, meta.to)))
+            holds.map_or(Ok(SegmentHealth::Unreferenced), |meta| {
+                repair::check_segment(disk, shard, (meta.from, meta.to))
+            })
         };
         match self.with_dir_lock(assess).await? {
             SegmentHealth::Unreferenced => Ok(CheckResult::NothingToRepair),
@@ -497,7 +502,10 @@ impl ScrubWorker {
             }
             context.metrics.of::<TransferMetrics>().transferred("fetched", piece.len() as u64);
             let (name, bytes, offset) = (name.clone(), offer.bytes(), request.offset);
-            self.with_dir_lock(move |disk, shard| Ok(snapshot_transfer::append(disk, shard, &name, bytes, offset, &piece)?)).await?;
+            self.with_dir_lock(move |disk, shard| {
+                Ok(snapshot_transfer::append(disk, shard, &name, bytes, offset, &piece)?)
+            })
+            .await?;
         }
         Ok(())
     }

@@ -17,14 +17,14 @@ use millpond::shard::lifecycle::SealStage;
 use millpond::storage::segment::Segment;
 use tokio::time::Instant;
 
+use crate::context::NodeContext;
+use crate::context::group_dir::GroupDir;
 use crate::env::Pool;
-use crate::state_machine::{self, StateMachineError, SealWork, WrittenSegments};
 use crate::messages::ReplicaMessage;
 use crate::shards::copies::blocks::{self, FetchedBlocks};
 use crate::shards::metrics::ShardMetrics;
 use crate::shards::scrubber::{ScrubberMessage, SuspectFile};
-use crate::context::NodeContext;
-use crate::context::group_dir::GroupDir;
+use crate::state_machine::{self, SealWork, StateMachineError, WrittenSegments};
 use crate::supervision::{Actor, ActorError, Address, SelfRef};
 
 #[derive(Debug)]
@@ -136,17 +136,26 @@ impl SealerArguments {
         });
     }
 
-    fn fetch(&self, order: &SealerJob, offsets: Option<(Offset, Offset)>) -> impl Future<Output = Option<FetchedBlocks>> + use<> {
+    fn fetch(
+        &self,
+        order: &SealerJob,
+        offsets: Option<(Offset, Offset)>,
+    ) -> impl Future<Output = Option<FetchedBlocks>> + use<> {
         let (context, shard, leader, waiting) = (self.context.clone(), self.shard, order.leader, order.reply.clone());
         let offsets = offsets.filter(|offsets| order.done.segment(*offsets).is_none());
         async move { blocks::fetch(&context, leader?, shard, offsets?, &waiting).await }
     }
 
-    fn write_head(&self, work: &SealWork, fetched: Option<FetchedBlocks>) -> Result<WrittenSegments, StateMachineError> {
+    fn write_head(
+        &self,
+        work: &SealWork,
+        fetched: Option<FetchedBlocks>,
+    ) -> Result<WrittenSegments, StateMachineError> {
         let (started, shard, index) = (Instant::now(), self.shard, work.through().0);
         let adopted = fetched.and_then(|fetched| {
             let SealWork::Shard(job) = work else { return None };
-            let adopted = self.write_leader_segment(job.offsets()?, job.digest().ok()?, fetched).map(WrittenSegments::from_head);
+            let adopted =
+                self.write_leader_segment(job.offsets()?, job.digest().ok()?, fetched).map(WrittenSegments::from_head);
             adopted.or_else(|| millpond::mutant!(RefusedNotSealed).then(WrittenSegments::default))
         });
         let written = adopted.map_or_else(|| work.write_segment(&self.context.env.disk), Ok)?;
@@ -167,7 +176,9 @@ impl SealerArguments {
     ) -> Result<Arc<Segment>, StateMachineError> {
         let (started, shard) = (Instant::now(), self.shard);
         let all = SegmentMeta::joined(segments.iter().map(|segment| segment.meta()));
-        let adopted = all.zip(fetched).and_then(|(all, fetched)| self.write_leader_segment((all.from, all.to), all.digest, fetched));
+        let adopted = all
+            .zip(fetched)
+            .and_then(|(all, fetched)| self.write_leader_segment((all.from, all.to), all.digest, fetched));
         let merged = adopted.map_or_else(|| state_machine::compact(&self.context.env.disk, shard, segments), Ok)?;
         let bytes = merged.meta().bytes;
         self.context.metrics.of::<ShardMetrics>().compacted(bytes, started.elapsed());
@@ -176,7 +187,12 @@ impl SealerArguments {
     }
 
     /// Verifies and writes the leader's segment. Returns `None` if this node must encode its own.
-    fn write_leader_segment(&self, offsets: (Offset, Offset), digest: u128, fetched: FetchedBlocks) -> Option<Arc<Segment>> {
+    fn write_leader_segment(
+        &self,
+        offsets: (Offset, Offset),
+        digest: u128,
+        fetched: FetchedBlocks,
+    ) -> Option<Arc<Segment>> {
         let shard = self.shard;
         match state_machine::write_leader_segment(&*self.context.env.disk, shard, offsets, digest, fetched.blocks) {
             Ok(segment) => {
@@ -193,7 +209,10 @@ impl SealerArguments {
 }
 
 /// Calls `write` unless its result is cached. There is no race, because the directory lock admits one job at a time.
-fn once<T: Clone>(done: &OnceLock<T>, write: impl FnOnce() -> Result<T, StateMachineError>) -> Result<T, StateMachineError> {
+fn once<T: Clone>(
+    done: &OnceLock<T>,
+    write: impl FnOnce() -> Result<T, StateMachineError>,
+) -> Result<T, StateMachineError> {
     let written = done.get().cloned().map_or_else(write, Ok)?;
     Ok(done.get_or_init(|| written).clone())
 }

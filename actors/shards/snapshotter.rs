@@ -18,10 +18,10 @@ use millpond::storage::disk::Disk;
 use millpond::storage::{segment, snapshot};
 use tokio::task::JoinHandle;
 
-use crate::env::{Env, Pool};
-use crate::state_machine::{StateMachineError, SealWork};
-use crate::messages::ReplicaMessage;
 use crate::context::group_dir::GroupDir;
+use crate::env::{Env, Pool};
+use crate::messages::ReplicaMessage;
+use crate::state_machine::{SealWork, StateMachineError};
 use crate::supervision::{Actor, ActorError, Address, SelfRef};
 
 #[derive(Debug)]

@@ -161,7 +161,14 @@ pub struct WriteThrottle {
 
 impl WriteThrottle {
     /// Decides when to admit an entry of `bytes` bytes. `own` is the size of the shard's own head.
-    pub fn admit(&mut self, now: Instant, bytes: u64, own: u64, heads: HeadTotals, head_limits: HeadLimits) -> ThrottleDecision {
+    pub fn admit(
+        &mut self,
+        now: Instant,
+        bytes: u64,
+        own: u64,
+        heads: HeadTotals,
+        head_limits: HeadLimits,
+    ) -> ThrottleDecision {
         if head_limits.refuses(heads, own) {
             return ThrottleDecision::Refused;
         }
@@ -193,7 +200,13 @@ mod tests {
 
     /// Returns a head with sizes in MiB.
     fn head(shard: u32, led: bool, unsealed: u64, sealing: u64) -> HeadUsage {
-        HeadUsage { shard: ShardId(shard), led, unsealed: unsealed * MIB, sealing: sealing * MIB, seal_requested: false }
+        HeadUsage {
+            shard: ShardId(shard),
+            led,
+            unsealed: unsealed * MIB,
+            sealing: sealing * MIB,
+            seal_requested: false,
+        }
     }
 
     fn cut(heads: &[HeadUsage]) -> Vec<u32> {
@@ -239,7 +252,8 @@ mod tests {
 
     #[test]
     fn a_head_above_its_share_is_sealed_when_a_peer_requests_it() {
-        let request = |shard, led, unsealed, sealing| HeadUsage { seal_requested: true, ..head(shard, led, unsealed, sealing) };
+        let request =
+            |shard, led, unsealed, sealing| HeadUsage { seal_requested: true, ..head(shard, led, unsealed, sealing) };
         assert_eq!(
             cut(&[head(0, true, 40, 0), request(1, true, 35, 0), request(2, true, 30, 0), head(3, true, 1, 0)]),
             [1]
@@ -364,7 +378,11 @@ mod tests {
             }
         }
         assert!(last > limits::THROTTLE_DELAY_MAX / 2);
-        assert_eq!(throttle.admit(now, 16 << 10, 0, heads(192), LIMITS), ThrottleDecision::Now, "the heads have shrunk");
+        assert_eq!(
+            throttle.admit(now, 16 << 10, 0, heads(192), LIMITS),
+            ThrottleDecision::Now,
+            "the heads have shrunk"
+        );
         assert_eq!(
             throttle.admit(now, 16 << 10, 0, heads(224), LIMITS),
             ThrottleDecision::Now,
@@ -392,7 +410,13 @@ mod tests {
         let nobody = HeadTotals::default();
         assert_eq!(WriteThrottle::default().admit(Instant::now(), 1, 0, nobody, head_limits), ThrottleDecision::Now);
         assert_eq!(
-            WriteThrottle::default().admit(Instant::now(), 1, 1, HeadTotals { replicas: 1, bytes: 1, ..HeadTotals::default() }, head_limits),
+            WriteThrottle::default().admit(
+                Instant::now(),
+                1,
+                1,
+                HeadTotals { replicas: 1, bytes: 1, ..HeadTotals::default() },
+                head_limits
+            ),
             ThrottleDecision::Refused
         );
     }

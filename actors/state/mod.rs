@@ -20,8 +20,8 @@ mod disk;
 mod freshness;
 pub mod heads;
 mod peers;
-mod shards;
 mod replica_report;
+mod shards;
 mod tenants;
 mod time;
 
@@ -32,12 +32,12 @@ use millpond::id::NodeId;
 
 pub use self::announcement::Announcement;
 pub use self::cluster::ClusterView;
-pub use self::disk::{DiskState, DiskSpace};
+pub use self::disk::{DiskSpace, DiskState};
 pub use self::freshness::{Confirmation, Freshness};
 pub use self::peers::PeerTable;
-pub use self::shards::{LEADER_POLL, ShardStatus, ShardTable};
 pub use self::replica_report::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
-pub use self::tenants::{TenantRates, UsageReport, TenantUsage};
+pub use self::shards::{LEADER_POLL, ShardStatus, ShardTable};
+pub use self::tenants::{TenantRates, TenantUsage, UsageReport};
 pub use self::time::{ClusterTime, TimeBounds};
 use crate::clock::Clock;
 use crate::metrics::Metrics;
@@ -182,10 +182,10 @@ mod tests {
     use millpond::id::ShardId;
 
     use super::*;
-    use crate::state::heads::MemoryPressure;
     use crate::host::system::SystemClock;
     use crate::links::tests::single_node_cluster;
     use crate::metrics::tests::assert_scraped;
+    use crate::state::heads::MemoryPressure;
     use crate::supervision::TreeIdentity;
     use crate::supervision::tests::FixedClock;
 
@@ -227,7 +227,10 @@ mod tests {
     fn an_announced_leader_is_used_until_it_disconnects() {
         let node_state = node_state();
         node_state.record_announcement(NodeId(2), &Announcement::new(true, 0, [ShardId(3)]));
-        assert_eq!((node_state.shards().leader(ShardId(3)), node_state.shards().leader(ShardId(2))), (Some(NodeId(2)), None));
+        assert_eq!(
+            (node_state.shards().leader(ShardId(3)), node_state.shards().leader(ShardId(2))),
+            (Some(NodeId(2)), None)
+        );
         node_state.record_announcement(NodeId(3), &Announcement::new(false, 0, [ShardId(3)]));
         assert_eq!(node_state.shards().leader(ShardId(3)), Some(NodeId(3)));
         assert!(!node_state.peers().may_lead(NodeId(3)) && node_state.peers().may_lead(NodeId(2)));
@@ -239,12 +242,18 @@ mod tests {
     fn announcements_are_used_if_the_local_replica_knows_no_leader() {
         let node_state = node_state();
         let shard = ShardId(3);
-        let set_status =
-            |phase, leader| node_state.shards().set_status(ReplicaReport { phase, leader, ..ReplicaReport::unknown(shard) });
+        let set_status = |phase, leader| {
+            node_state.shards().set_status(ReplicaReport { phase, leader, ..ReplicaReport::unknown(shard) })
+        };
         set_status(LocalReplicaPhase::Serving, Some(NodeId(1)));
         node_state.record_announcement(NodeId(2), &Announcement::new(true, 0, [shard]));
         assert_eq!(node_state.shards().leader(shard), Some(NodeId(1)), "the local replica takes precedence");
-        for phase in [LocalReplicaPhase::Down, LocalReplicaPhase::Absent, LocalReplicaPhase::Recovering, LocalReplicaPhase::Serving] {
+        for phase in [
+            LocalReplicaPhase::Down,
+            LocalReplicaPhase::Absent,
+            LocalReplicaPhase::Recovering,
+            LocalReplicaPhase::Serving,
+        ] {
             set_status(phase, None);
             assert_eq!(node_state.shards().leader(shard), Some(NodeId(2)), "{phase:?}");
         }
@@ -280,7 +289,8 @@ mod tests {
     #[test]
     fn only_gaining_or_losing_leadership_notifies_subscribers() {
         let node_state = node_state();
-        let set_status = |role| node_state.shards().set_status(ReplicaReport { role, ..ReplicaReport::unknown(ShardId(2)) });
+        let set_status =
+            |role| node_state.shards().set_status(ReplicaReport { role, ..ReplicaReport::unknown(ShardId(2)) });
         let changes = || *node_state.shards().leadership_changes().borrow();
         set_status(Role::Follower);
         set_status(Role::Candidate);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use millpond::id::{ClusterVersion, NodeId, DataDirId};
+use millpond::id::{ClusterVersion, DataDirId, NodeId};
 use millpond::limits;
 
 use super::announcement::Announcement;
@@ -67,9 +67,8 @@ impl PeerTable {
     /// Returns the highest memory pressure that any of `nodes` has announced.
     pub fn max_pressure(&self, nodes: impl Iterator<Item = NodeId>) -> MemoryPressure {
         let entries = self.read();
-        nodes.filter_map(|node| entries.pressure.get(&node)).fold(MemoryPressure::default(), |max, pressure| MemoryPressure {
-            excess: max.excess.max(pressure.excess),
-            asks: max.asks || pressure.asks,
+        nodes.filter_map(|node| entries.pressure.get(&node)).fold(MemoryPressure::default(), |max, pressure| {
+            MemoryPressure { excess: max.excess.max(pressure.excess), asks: max.asks || pressure.asks }
         })
     }
 

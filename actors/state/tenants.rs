@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use millpond::access::{TenantRateLimiter, RateLimit, TenantLimits};
+use millpond::access::{RateLimit, TenantLimits, TenantRateLimiter};
 use millpond::cluster::ClusterState;
 use millpond::id::{BootId, NodeId};
 use millpond::limits;
@@ -123,7 +123,7 @@ mod tests {
     use std::sync::Arc;
 
     use millpond::cluster::{ClusterCommand, cluster_id};
-    use millpond::id::{Index, ClusterVersion, ReplicaId, DataDirId};
+    use millpond::id::{ClusterVersion, DataDirId, Index, ReplicaId};
 
     use super::*;
     use crate::state::NodeState;
@@ -147,16 +147,20 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn usage_on_all_nodes_counts_against_a_limited_tenant_only() {
         let node_state = node_state(TenantLimits { rate_bytes: Some(1_000), ..TenantLimits::default() });
-        assert_eq!((node_state.tenants().admit("acme", 3_000), node_state.tenants().admit("other", 1 << 40)), (Ok(()), Ok(())));
+        assert_eq!(
+            (node_state.tenants().admit("acme", 3_000), node_state.tenants().admit("other", 1 << 40)),
+            (Ok(()), Ok(()))
+        );
         let acme = xxh3_64(b"acme");
         let used = |tenant, node, bytes| TenantUsage { tenant, node: NodeId(node), boot: BootId(1), bytes };
         assert_eq!(node_state.tenants().usage(BootId(1)), [used(acme, 1, 3_000)]);
         node_state.tenants().merge_usage((NodeId(2), BootId(1)), &Vec::new());
         node_state.tenants().merge_usage((NodeId(3), BootId(1)), &Vec::new());
         // Node 2 also reports the usage of node 3, and echoes this node's own.
-        node_state
-            .tenants()
-            .merge_usage((NodeId(2), BootId(1)), &vec![used(acme, 2, 6_000), used(acme, 3, 2_000), used(acme, 1, 3_000)]);
+        node_state.tenants().merge_usage(
+            (NodeId(2), BootId(1)),
+            &vec![used(acme, 2, 6_000), used(acme, 3, 2_000), used(acme, 1, 3_000)],
+        );
         assert_eq!(node_state.tenants().usage(BootId(1)).len(), 3);
         let wait = node_state.tenants().check_rate("acme").unwrap_err();
         assert!((1_000..=1_001).contains(&wait.as_millis()), "{wait:?}");

@@ -118,9 +118,9 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::links::tests::{add_node_command, apply_and_publish};
     use crate::state::Announcement;
     use crate::state::tests::node_state;
-    use crate::links::tests::{add_node_command, apply_and_publish};
 
     const MINUTE: i64 = 60_000_000_000;
     const DAY: i64 = 24 * 60 * MINUTE;
@@ -163,7 +163,11 @@ mod tests {
         assert_eq!(time(DAY), [DAY, DAY], "a single node follows its own clock");
         node_state.record_announcement(NodeId(2), &Announcement::new(true, 2 * DAY, []));
         assert_eq!(time(DAY), [DAY, 2 * DAY]);
-        assert_eq!(node_state.time().clock_offsets(DAY), [(NodeId(1), 0), (NodeId(2), 0)].into(), "either may be right");
+        assert_eq!(
+            node_state.time().clock_offsets(DAY),
+            [(NodeId(1), 0), (NodeId(2), 0)].into(),
+            "either may be right"
+        );
         node_state.record_announcement(NodeId(3), &Announcement::new(true, 2 * DAY, []));
         assert_eq!(time(DAY), [2 * DAY, 2 * DAY]);
         assert_eq!(node_state.time().clock_offsets(DAY)[&NodeId(1)] / MINUTE, -DAY / MINUTE);

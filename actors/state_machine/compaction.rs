@@ -33,7 +33,11 @@ impl StateMachine {
 ///
 /// # Errors
 /// Fails on a disk or verification error, and removes the unfinished file.
-pub fn compact(disk: &Arc<dyn Disk>, shard: ShardId, segments: &[Arc<Segment>]) -> Result<Arc<Segment>, StateMachineError> {
+pub fn compact(
+    disk: &Arc<dyn Disk>,
+    shard: ShardId,
+    segments: &[Arc<Segment>],
+) -> Result<Arc<Segment>, StateMachineError> {
     let of: Vec<_> = segments.iter().map(|segment| (*segment.meta(), segment.blocks().len())).collect();
     let from = of.first().map_or(Offset(0), |(first, _)| first.from);
     let mut writer = SegmentWriter::create(&**disk, shard, from)?;

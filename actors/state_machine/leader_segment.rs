@@ -14,7 +14,9 @@ impl StateMachine {
     /// Returns the registered segment with this first and last offset.
     pub fn segment(&self, (from, to): (Offset, Offset)) -> Option<Arc<Segment>> {
         let Self::Shard(state_machine) = self else { return None };
-        let at = state_machine.segments.binary_search_by_key(&(from, to), |segment| (segment.meta().from, segment.meta().to));
+        let at = state_machine
+            .segments
+            .binary_search_by_key(&(from, to), |segment| (segment.meta().from, segment.meta().to));
         at.ok().map(|at| Arc::clone(&state_machine.segments[at]))
     }
 }

@@ -30,7 +30,12 @@ impl MetadataStateMachine {
         }
         let Some(stored) = latest.newest else {
             return Ok((
-                Self { cluster: Arc::default(), applied: Position::default(), sealed: Index(0), newer_snapshot_corrupt },
+                Self {
+                    cluster: Arc::default(),
+                    applied: Position::default(),
+                    sealed: Index(0),
+                    newer_snapshot_corrupt,
+                },
                 None,
             ));
         };
@@ -76,8 +81,12 @@ impl MetadataStateMachine {
             cluster::CommandOutcome::DataDirReplaced { node, lost } => {
                 tracing::info!(%node, lost, "node data directory replaced")
             }
-            cluster::CommandOutcome::ReplicationSet { replication_factor: copies } => tracing::info!(copies, "replication factor set"),
-            cluster::CommandOutcome::VersionRaised { cluster_version: level } => tracing::info!(%level, "cluster version raised"),
+            cluster::CommandOutcome::ReplicationSet { replication_factor: copies } => {
+                tracing::info!(copies, "replication factor set")
+            }
+            cluster::CommandOutcome::VersionRaised { cluster_version: level } => {
+                tracing::info!(%level, "cluster version raised")
+            }
             cluster::CommandOutcome::AccessChanged => tracing::info!("tokens or tenant limits changed"),
             cluster::CommandOutcome::Nothing => {}
         }

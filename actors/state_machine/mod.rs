@@ -2,8 +2,8 @@
 //!
 //! It is restored from its snapshot and segments, then applies committed entries one at a time. It has no knowledge of Raft.
 
-mod leader_segment;
 mod compaction;
+mod leader_segment;
 mod metadata;
 mod replace;
 mod restore;
@@ -22,13 +22,13 @@ use millpond::entry::{MembersError, Position};
 use millpond::id::{Index, Offset, ShardId, Term};
 use millpond::query::ShardView;
 use millpond::shard::lifecycle::{ReplicaProgress, SegmentStatus};
-use millpond::shard::{self, Command, SealJob, Shard, ShardError, HeadSize, SubBatchResult};
+use millpond::shard::{self, Command, HeadSize, SealJob, Shard, ShardError, SubBatchResult};
 use millpond::storage::disk::Disk;
 use millpond::storage::segment::{Segment, SegmentError};
 use millpond::storage::snapshot::SnapshotError;
 
-pub use self::leader_segment::write_leader_segment;
 pub use self::compaction::compact;
+pub use self::leader_segment::write_leader_segment;
 pub use self::metadata::MetadataStateMachine;
 pub use self::restore::RestoredSnapshot;
 pub use self::retention::DroppedSegments;
@@ -118,7 +118,10 @@ impl StateMachine {
     ///
     /// # Errors
     /// Fails if required data is corrupt or missing. The replica serves nothing until a retry succeeds.
-    pub fn restore(disk: &Arc<dyn Disk>, shard: ShardId) -> Result<(Self, Option<RestoredSnapshot>), StateMachineError> {
+    pub fn restore(
+        disk: &Arc<dyn Disk>,
+        shard: ShardId,
+    ) -> Result<(Self, Option<RestoredSnapshot>), StateMachineError> {
         if shard == ShardId::METADATA {
             let (state_machine, origin) = MetadataStateMachine::restore(disk)?;
             return Ok((Self::Metadata(state_machine), origin));

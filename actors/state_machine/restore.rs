@@ -11,7 +11,7 @@ use millpond::storage::disk::Disk;
 use millpond::storage::repair::{self, OpenedSegment};
 use millpond::storage::{segment, snapshot};
 
-use super::{DroppedSegments, StateMachineError, ShardStateMachine};
+use super::{DroppedSegments, ShardStateMachine, StateMachineError};
 
 /// The snapshot that a state machine was restored from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +29,10 @@ impl RestoredSnapshot {
 }
 
 impl ShardStateMachine {
-    pub(super) fn restore(disk: &Arc<dyn Disk>, shard: ShardId) -> Result<(Self, Option<RestoredSnapshot>), StateMachineError> {
+    pub(super) fn restore(
+        disk: &Arc<dyn Disk>,
+        shard: ShardId,
+    ) -> Result<(Self, Option<RestoredSnapshot>), StateMachineError> {
         let latest = snapshot::latest(&**disk, shard)?;
         // A corrupt snapshot may be the only one that lists some segments, so no file is deleted until it is repaired.
         let whole = latest.damaged.is_empty();
@@ -44,7 +47,15 @@ impl ShardStateMachine {
             let (segments, dropped) = (Vec::new(), DroppedSegments::default());
             let (replaced, unreadable) = (BTreeSet::new(), BTreeSet::new());
             return Ok((
-                Self { shard, segments, sealed: Index(0), dropped, replaced, unreadable, newer_snapshot_corrupt: !whole },
+                Self {
+                    shard,
+                    segments,
+                    sealed: Index(0),
+                    dropped,
+                    replaced,
+                    unreadable,
+                    newer_snapshot_corrupt: !whole,
+                },
                 None,
             ));
         };
@@ -56,7 +67,8 @@ impl ShardStateMachine {
         let (sealed, segments) = (snapshot.position.index, Vec::with_capacity(snapshot.segments.len()));
         let (dropped, replaced, unreadable) = (DroppedSegments::default(), BTreeSet::new(), BTreeSet::new());
         let restored = Shard::restore(&snapshot, ShardOptions::default())?;
-        let mut state_machine = Self { shard: restored, segments, sealed, dropped, replaced, unreadable, newer_snapshot_corrupt: !whole };
+        let mut state_machine =
+            Self { shard: restored, segments, sealed, dropped, replaced, unreadable, newer_snapshot_corrupt: !whole };
         for meta in &snapshot.segments {
             // A damaged segment fails only the reads that need it, until it is repaired.
             let segment = match repair::open(&**disk, shard, meta)? {

@@ -2,7 +2,7 @@
 
 use millpond::id::Offset;
 
-use super::{StateMachine, ShardStateMachine};
+use super::{ShardStateMachine, StateMachine};
 
 /// Totals of the segments that retention removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -158,7 +158,8 @@ impl StateMachine {
     /// whose files may be deleted once that snapshot is durable.
     pub fn manifest(&mut self, written: Option<&WrittenSegments>) -> (Vec<SegmentMeta>, BTreeSet<(Offset, Offset)>) {
         let Self::Shard(state_machine) = self else { return (Vec::new(), BTreeSet::new()) };
-        let (mut segments, mut replaced) = (state_machine.segments.clone(), std::mem::take(&mut state_machine.replaced));
+        let (mut segments, mut replaced) =
+            (state_machine.segments.clone(), std::mem::take(&mut state_machine.replaced));
         if let Some(WrittenSegments { segment, compacted }) = written {
             replaced.extend(splice_segments(&mut segments, compacted.as_slice()));
             segments.extend(segment.clone());
@@ -182,7 +183,8 @@ impl StateMachine {
                 written.assert_covers(work);
                 state_machine.shard.release_sealed(work.through());
                 let WrittenSegments { segment, compacted } = written;
-                let [merged, segment] = [compacted, segment].map(|written| written.map(|written| state_machine.share_labels(&written)));
+                let [merged, segment] =
+                    [compacted, segment].map(|written| written.map(|written| state_machine.share_labels(&written)));
                 splice_segments(&mut state_machine.segments, merged.as_slice());
                 state_machine.segments.extend(segment);
                 state_machine.sealed = work.through();

@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use millpond::block::l0::BatchEncoder;
+use millpond::compaction;
 use millpond::entry::Members;
 use millpond::id::{IdempotencyKey, ReplicaId};
 use millpond::label::Labels;
-use millpond::compaction;
 use millpond::query::partial::PartialData;
-use millpond::query::plan::{OffsetQuery, ShardRequest, ShardOperation};
+use millpond::query::plan::{OffsetQuery, ShardOperation, ShardRequest};
 use millpond::query::scan::Scan;
 use millpond::record::{Record, StreamRecords};
 use millpond::retention::RetentionPolicy;
@@ -83,8 +83,11 @@ impl Replica {
 
     /// Returns the drop command that this replica would propose as leader.
     fn drop_command(&self, policy: &RetentionPolicy, now: i64) -> Option<Bytes> {
-        let below =
-            self.state_machine.progress(true, Term(1)).expired_below(policy, &self.state_machine.segment_statuses(), now)?;
+        let below = self.state_machine.progress(true, Term(1)).expired_below(
+            policy,
+            &self.state_machine.segment_statuses(),
+            now,
+        )?;
         Some(self.state_machine.stamp(Command::encode_drop(below), now))
     }
 
@@ -201,9 +204,15 @@ fn replicas_that_compact_at_different_times_end_with_the_same_files() {
     let manifest = prompt.state_machine.manifest(None).0;
     for replica in [&mut prompt, &mut late, &mut restarted] {
         assert_eq!(replica.segments(), [name(0, 2), name(3, 3)]);
-        assert_eq!((replica.query_offsets(), replica.state_machine.manifest(None).0), (vec![0, 1, 2, 3], manifest.clone()));
+        assert_eq!(
+            (replica.query_offsets(), replica.state_machine.manifest(None).0),
+            (vec![0, 1, 2, 3], manifest.clone())
+        );
         replica.restart(&log);
-        assert_eq!((replica.query_offsets(), replica.state_machine.manifest(None).0), (vec![0, 1, 2, 3], manifest.clone()));
+        assert_eq!(
+            (replica.query_offsets(), replica.state_machine.manifest(None).0),
+            (vec![0, 1, 2, 3], manifest.clone())
+        );
     }
 }
 

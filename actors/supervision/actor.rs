@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ractor::{ActorCell, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 
 use super::Children;
-use super::address::{Envelope, SelfRef, ActorSlot};
+use super::address::{ActorSlot, Envelope, SelfRef};
 
 /// An error that stops an actor. It is recorded as the exit reason.
 pub type ActorError = ActorProcessingErr;

@@ -175,7 +175,10 @@ mod tests {
 
     #[test]
     fn a_restart_policy_is_displayed_as_text() {
-        assert_eq!(RestartPolicy::ISOLATED.to_string(), "5 restarts in 60s, backoff 50ms to 2s, then down, retry after 60s");
+        assert_eq!(
+            RestartPolicy::ISOLATED.to_string(),
+            "5 restarts in 60s, backoff 50ms to 2s, then down, retry after 60s"
+        );
         assert_eq!(RestartPolicy::NEVER.to_string(), "never restarted, then the parent stops");
     }
 }

@@ -17,9 +17,9 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::actor::{Actor, ActorError, ActorWrapper};
-use super::budget::{RestartBudget, RestartDecision, GiveUp, RestartPolicy};
-use super::record::ActorRecord;
 use super::address::{Address, SelfRef};
+use super::budget::{GiveUp, RestartBudget, RestartDecision, RestartPolicy};
+use super::record::ActorRecord;
 
 /// How long a stopping supervisor waits for each child.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -368,7 +368,11 @@ impl Actor for SupervisorActor {
     type Arguments = Vec<ChildSpec>;
     type State = Children;
 
-    async fn pre_start(&self, myself: &SelfRef<SupervisorMessage>, specs: Vec<ChildSpec>) -> Result<Children, ActorError> {
+    async fn pre_start(
+        &self,
+        myself: &SelfRef<SupervisorMessage>,
+        specs: Vec<ChildSpec>,
+    ) -> Result<Children, ActorError> {
         let mut children = Children::new(myself);
         for spec in specs {
             children.start(spec).await?;

@@ -13,22 +13,22 @@
 //! This module knows nothing about specific actors.
 
 mod actor;
+mod address;
 mod budget;
 mod children;
 mod history;
 pub mod metrics;
 mod record;
 mod root;
-mod address;
 #[cfg(test)]
 pub(crate) mod tests;
 mod tree;
 
 pub use actor::{Actor, ActorError};
-pub use budget::{RestartBudget, RestartDecision, GiveUp, RestartPolicy};
+pub use address::{Address, SelfRef, Undelivered};
+pub use budget::{GiveUp, RestartBudget, RestartDecision, RestartPolicy};
 pub use children::{ChildSpec, Children, SupervisorActor, SupervisorMessage};
 pub use history::{Event, EventKind, History};
 pub use record::{ActorRecord, ActorRow};
-pub use root::{RootExit, Root, spawn_root};
-pub use address::{Address, SelfRef, Undelivered};
+pub use root::{Root, RootExit, spawn_root};
 pub use tree::{CrashRefused, ROOT, TreeHandle, TreeIdentity};

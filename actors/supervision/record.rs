@@ -10,7 +10,7 @@ use millpond_api::tree::{ActorReport, ActorState};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::budget::{RestartBudget, BudgetRow, RestartPolicy};
+use super::budget::{BudgetRow, RestartBudget, RestartPolicy};
 use super::history::{EventKind, History};
 use crate::clock::Clock;
 use crate::timestamp;
@@ -169,7 +169,10 @@ impl ActorRecord {
         if status.incarnation == incarnation {
             status.enter(ActorState::Running, now);
             if let Some(failed_at) = status.failed_at.take() {
-                self.record_event(EventKind::Back, &format!("after {} ms", now.saturating_sub(failed_at).max(0) / 1_000_000));
+                self.record_event(
+                    EventKind::Back,
+                    &format!("after {} ms", now.saturating_sub(failed_at).max(0) / 1_000_000),
+                );
             }
         }
     }

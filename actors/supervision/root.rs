@@ -7,8 +7,8 @@ use ractor::{ActorCell, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::sync::oneshot;
 
 use super::actor::{Actor, ActorError, ActorWrapper};
-use super::record::ActorRecord;
 use super::address::Address;
+use super::record::ActorRecord;
 
 /// The way that a root actor exited.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -59,7 +59,12 @@ impl Actor for Worker {
         Ok(0)
     }
 
-    async fn handle(&self, _: &SelfRef<WorkerMessage>, message: WorkerMessage, ticks: &mut u64) -> Result<(), ActorError> {
+    async fn handle(
+        &self,
+        _: &SelfRef<WorkerMessage>,
+        message: WorkerMessage,
+        ticks: &mut u64,
+    ) -> Result<(), ActorError> {
         match message {
             WorkerMessage::Panic => panic!("boom"),
             WorkerMessage::Fail => return Err("gave up".into()),

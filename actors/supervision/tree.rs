@@ -14,9 +14,9 @@ use millpond_api::tree::{ActorReport, ActorState, TreeReport};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::address::{ActorSlot, Address};
 use super::history::History;
 use super::record::{ActorRecord, ActorRow, lock_unpoisoned, seconds_between};
-use super::address::{Address, ActorSlot};
 use crate::clock::Clock;
 use crate::timestamp;
 

@@ -120,7 +120,10 @@ fn node_text(spec: &LocalClusterSpec, id: u64, cluster: &str) -> String {
     let settings = spec.settings.replace("{id}", &id.to_string());
     let authentication = if spec.secure { "authentication = true\n" } else { "" };
     let tls = if spec.secure { tls_text(id) } else { String::new() };
-    format!("cluster = {cluster:?}\nid = {id}\ndata = {:?}\n{authentication}{settings}{tls}", data.display().to_string())
+    format!(
+        "cluster = {cluster:?}\nid = {id}\ndata = {:?}\n{authentication}{settings}{tls}",
+        data.display().to_string()
+    )
 }
 
 fn tls_text(id: u64) -> String {
@@ -413,7 +416,11 @@ impl LocalCluster {
     }
 
     /// Prepares a cluster, starts every node, and waits until all are ready.
-    pub async fn start(spec: &LocalClusterSpec, client: &Client, deadline: Duration) -> Result<Self, LocalClusterError> {
+    pub async fn start(
+        spec: &LocalClusterSpec,
+        client: &Client,
+        deadline: Duration,
+    ) -> Result<Self, LocalClusterError> {
         let mut cluster = Self::prepare(spec)?;
         cluster.start_all(client, deadline).await?;
         Ok(cluster)

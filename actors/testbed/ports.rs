@@ -42,8 +42,11 @@ impl IngestAddresses {
     pub async fn send(&self, client: &Client, wire_protocol: WireProtocol, node: usize, body: Bytes) -> io::Result<()> {
         let refused = |what: String| Err(io::Error::other(format!("{wire_protocol:?}: {what}")));
         let Some((path, media)) = wire_protocol.route() else {
-            let protocol =
-                if wire_protocol == WireProtocol::Syslog { ListenerProtocol::Syslog } else { ListenerProtocol::Forward };
+            let protocol = if wire_protocol == WireProtocol::Syslog {
+                ListenerProtocol::Syslog
+            } else {
+                ListenerProtocol::Forward
+            };
             let answer = exchange(&self.address(protocol, node), &body).await?;
             return if answer.is_empty() && wire_protocol == WireProtocol::Forward {
                 refused("no ack".to_owned())

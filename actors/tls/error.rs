@@ -48,7 +48,8 @@ impl TlsError {
 pub fn describe_handshake_error(error: &io::Error) -> Option<String> {
     let error: &Error = error.get_ref()?.downcast_ref()?;
     let is_invalid = |of: fn(&CertificateError) -> bool| matches!(error, Error::InvalidCertificate(why) if of(why));
-    let received_alert = |alerts: &[AlertDescription]| matches!(error, Error::AlertReceived(alert) if alerts.contains(alert));
+    let received_alert =
+        |alerts: &[AlertDescription]| matches!(error, Error::AlertReceived(alert) if alerts.contains(alert));
     let known = [
         (
             // A different CA with the same name shows up as a bad signature.

@@ -9,9 +9,9 @@ mod files;
 pub mod metrics;
 mod revoked;
 mod session;
-pub mod x509;
-pub mod watch;
 mod stream;
+pub mod watch;
+pub mod x509;
 
 use std::fmt;
 use std::io;
@@ -31,7 +31,7 @@ use rustls_platform_verifier::BuilderVerifierExt as _;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-pub use error::{TlsError, describe_handshake_error, certificate_rejection_reason};
+pub use error::{TlsError, certificate_rejection_reason, describe_handshake_error};
 use files::{CaBundle, CertificateWithKey};
 pub use revoked::RevocationList;
 use session::PeerRegistry;
@@ -138,7 +138,8 @@ impl LoadedTlsConfig {
         to_nodes.session_storage = Arc::new(NoServerSessionStorage {});
         to_nodes.send_tls13_tickets = 0;
         let (chain, key) = own.parts();
-        let dialling = client_config_builder()?.dangerous().with_custom_certificate_verifier(Arc::clone(&server_verifier));
+        let dialling =
+            client_config_builder()?.dangerous().with_custom_certificate_verifier(Arc::clone(&server_verifier));
         let dialling = dialling.with_client_auth_cert(chain, key);
         let mut dialling = dialling.map_err(|source| own.key_mismatch(source))?;
         dialling.resumption = Resumption::disabled();
@@ -148,7 +149,17 @@ impl LoadedTlsConfig {
         }
         let (http_server, peer_server, peer_client) = (Arc::new(to_clients), Arc::new(to_nodes), Arc::new(dialling));
         let (stream_server, trusted) = (Arc::new(to_streams), authorities.trust_summary());
-        Ok(Self { http_server, stream_server, peer_server, peer_client, client_verifier, server_verifier, trusted, hash, expiries })
+        Ok(Self {
+            http_server,
+            stream_server,
+            peer_server,
+            peer_client,
+            client_verifier,
+            server_verifier,
+            trusted,
+            hash,
+            expiries,
+        })
     }
 }
 
@@ -260,7 +271,10 @@ impl Tls {
 
 /// Builds a TLS client configuration. It trusts `authority`, or the system's root certificates if that is `None`. `client_certificate` is an optional
 /// client certificate and its key.
-pub fn client_config(authority: Option<&Path>, client_certificate: Option<(&Path, &Path)>) -> Result<ClientConfig, TlsError> {
+pub fn client_config(
+    authority: Option<&Path>,
+    client_certificate: Option<(&Path, &Path)>,
+) -> Result<ClientConfig, TlsError> {
     let builder = match authority {
         Some(authority) => {
             let verifier = CaBundle::read(&authority.display().to_string())?.server_verifier()?;

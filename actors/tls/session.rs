@@ -35,7 +35,9 @@ impl PeerCertificates {
     pub(super) fn reverify(&self, material: &LoadedTlsConfig) -> bool {
         let Some((end, intermediates)) = self.chain.split_first() else { return false };
         let verified = match &self.dialled {
-            Some(name) => material.server_verifier.verify_server_cert(end, intermediates, name, &[], self.since).map(drop),
+            Some(name) => {
+                material.server_verifier.verify_server_cert(end, intermediates, name, &[], self.since).map(drop)
+            }
             None => material.client_verifier.verify_client_cert(end, intermediates, self.since).map(drop),
         };
         let Err(why) = verified else { return false };
@@ -90,7 +92,14 @@ impl<S> TlsSession<S> {
     pub(super) fn new(stream: TlsStream<S>, dialled: Option<ServerName<'static>>) -> Self {
         let peer = stream.get_ref().1.peer_certificates().map(|chain| {
             let (refused, reader, writer) = Default::default();
-            Arc::new(PeerCertificates { chain: chain.to_vec(), dialled, since: UnixTime::now(), refused, reader, writer })
+            Arc::new(PeerCertificates {
+                chain: chain.to_vec(),
+                dialled,
+                since: UnixTime::now(),
+                refused,
+                reader,
+                writer,
+            })
         });
         Self { stream, peer }
     }

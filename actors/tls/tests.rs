@@ -191,7 +191,10 @@ async fn revocation_closes_an_idle_connection_and_rejects_new_ones() {
         authority.append(&authority.revocation_list(revoked));
         assert_eq!(verifier.reload().unwrap(), Some(1));
         let (read, written) = reader.await.unwrap();
-        assert_eq!(certificate_rejection_reason(&read.unwrap_err()).as_deref(), Some("the peer's certificate was revoked"));
+        assert_eq!(
+            certificate_rejection_reason(&read.unwrap_err()).as_deref(),
+            Some("the peer's certificate was revoked")
+        );
         assert!(written.is_err());
         assert_eq!(try_connect(&one, &two).await, (false, false));
         assert_eq!(verifier.trust_summary(), TrustSummary { authorities: 1, revoked: 2 });

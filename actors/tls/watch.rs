@@ -60,7 +60,8 @@ impl Actor for CertificateWatcher {
         arguments: CertificatesArguments,
     ) -> Result<CertificatesState, ActorError> {
         drop(myself.cast_every(limits::CERTIFICATES_CHECK_INTERVAL, || CertificatesMessage::Check));
-        let mut state = CertificatesState { arguments, reading: false, last_error: None, last_warning: BTreeMap::new() };
+        let mut state =
+            CertificatesState { arguments, reading: false, last_error: None, last_warning: BTreeMap::new() };
         state.report_expiry(myself);
         Ok(state)
     }
@@ -124,7 +125,8 @@ impl CertificatesState {
         }
         for CertificateExpiry { file, at } in expiries {
             let left = at - now;
-            let warned = self.last_warning.get(&file).is_some_and(|warned| warned.elapsed() < limits::CERTIFICATE_WARNING_EVERY);
+            let warned =
+                self.last_warning.get(&file).is_some_and(|warned| warned.elapsed() < limits::CERTIFICATE_WARNING_EVERY);
             if warned || left > i64::try_from(limits::CERTIFICATE_WARNING.as_secs()).unwrap_or(i64::MAX) {
                 continue;
             }

@@ -24,10 +24,10 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use super::TransportShared;
-use super::preamble::{PREAMBLE_BYTES, Preamble, ConnectionPurpose, RejectReason, DuplicateProcess, cluster_name_hash};
+use super::preamble::{ConnectionPurpose, DuplicateProcess, PREAMBLE_BYTES, Preamble, RejectReason, cluster_name_hash};
 use super::stream::PeerStream;
 use crate::supervision::{Actor, ActorError, SelfRef};
-use crate::tls::{self, Tls, MaybeTlsStream};
+use crate::tls::{self, MaybeTlsStream, Tls};
 
 /// A message to the connector.
 #[derive(Debug)]
@@ -245,7 +245,11 @@ impl ConnectorState {
 }
 
 /// Connects to a peer and sends the preamble. Returns the connection if this node has the lower ID; otherwise this is a knock.
-async fn dial(shared: &TransportShared, peer: NodeId, address: &str) -> Result<Option<MaybeTlsStream<TcpStream>>, DialError> {
+async fn dial(
+    shared: &TransportShared,
+    peer: NodeId,
+    address: &str,
+) -> Result<Option<MaybeTlsStream<TcpStream>>, DialError> {
     let config = &shared.config;
     let purpose = if config.node < peer { ConnectionPurpose::Session } else { ConnectionPurpose::Knock };
     let mut wire = connect_with_tls_fallback(config.tls.as_ref(), peer, address).await?;
@@ -271,7 +275,11 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
 }
 
 /// Connects to a peer. In `TlsMode::Both`, falls back to plaintext for peers that have not migrated to TLS yet.
-async fn connect_with_tls_fallback(tls: Option<&Tls>, peer: NodeId, address: &str) -> Result<MaybeTlsStream<TcpStream>, DialError> {
+async fn connect_with_tls_fallback(
+    tls: Option<&Tls>,
+    peer: NodeId,
+    address: &str,
+) -> Result<MaybeTlsStream<TcpStream>, DialError> {
     let stream = connect(address).await?;
     let Some(tls) = tls.filter(|tls| tls.node_mode() != TlsMode::Off) else { return Ok(MaybeTlsStream::Plain(stream)) };
     match tls.dial(peer, stream).await {
@@ -332,9 +340,14 @@ async fn listen(listener: TcpListener, shared: Arc<TransportShared>, connector: 
 }
 
 /// Performs the TLS handshake if the client starts one. Returns the stream as the inner `Err` if it is plaintext and TLS is required.
-async fn negotiate_tls(tls: Option<&Tls>, stream: TcpStream) -> Result<Result<MaybeTlsStream<TcpStream>, TcpStream>, DialError> {
+async fn negotiate_tls(
+    tls: Option<&Tls>,
+    stream: TcpStream,
+) -> Result<Result<MaybeTlsStream<TcpStream>, TcpStream>, DialError> {
     stream.set_nodelay(true)?;
-    let Some(tls) = tls.filter(|tls| tls.node_mode() != TlsMode::Off) else { return Ok(Ok(MaybeTlsStream::Plain(stream))) };
+    let Some(tls) = tls.filter(|tls| tls.node_mode() != TlsMode::Off) else {
+        return Ok(Ok(MaybeTlsStream::Plain(stream)));
+    };
     let mut first = [0];
     stream.peek(&mut first).await?;
     if first[0] == tls::FIRST_BYTE {
@@ -345,7 +358,11 @@ async fn negotiate_tls(tls: Option<&Tls>, stream: TcpStream) -> Result<Result<Ma
 }
 
 /// Reads and validates the preamble of an incoming connection, then accepts it or responds with a rejection code.
-async fn handle_incoming(stream: TcpStream, shared: &TransportShared, connector: &SelfRef<ConnectorMessage>) -> Result<(), DialError> {
+async fn handle_incoming(
+    stream: TcpStream,
+    shared: &TransportShared,
+    connector: &SelfRef<ConnectorMessage>,
+) -> Result<(), DialError> {
     let mut wire = match negotiate_tls(shared.config.tls.as_ref(), stream).await? {
         Ok(wire) => wire,
         Err(plain) => return reject(MaybeTlsStream::Plain(plain), RejectReason::TlsRequired).await,
@@ -382,7 +399,11 @@ async fn reject(mut wire: MaybeTlsStream<TcpStream>, reason: RejectReason) -> Re
 }
 
 /// Checks that the peer's certificate, if any, matches the node ID in the preamble.
-fn verify_certificate_name(shared: &TransportShared, wire: &MaybeTlsStream<TcpStream>, preamble: Preamble) -> Result<Preamble, RejectReason> {
+fn verify_certificate_name(
+    shared: &TransportShared,
+    wire: &MaybeTlsStream<TcpStream>,
+    preamble: Preamble,
+) -> Result<Preamble, RejectReason> {
     let (Some(tls), Some(certificate)) = (&shared.config.tls, wire.certificate()) else { return Ok(preamble) };
     if tls.is_certificate_of(certificate, preamble.from) { Ok(preamble) } else { Err(RejectReason::WrongCertificate) }
 }

@@ -170,17 +170,20 @@ impl Transport {
     /// Returns the child specs for the `links` supervisor, in start order.
     pub fn specs(&self) -> Vec<ChildSpec> {
         let links = self.shared.links.clone();
-        let gateway =
-            ChildSpec::plain(self.tree.register_plain("gateway", Some(SUPERVISOR)), RestartPolicy::VITAL, move |_, supervisor| {
-                GatewayActor::spawn(links.clone(), supervisor)
-            });
+        let gateway = ChildSpec::plain(
+            self.tree.register_plain("gateway", Some(SUPERVISOR)),
+            RestartPolicy::VITAL,
+            move |_, supervisor| GatewayActor::spawn(links.clone(), supervisor),
+        );
         let arguments = SessionsArguments { shared: Arc::clone(&self.shared), connector: self.connector.clone() };
-        let sessions =
-            ChildSpec::plain(self.tree.register_plain("sessions", Some(SUPERVISOR)), RestartPolicy::VITAL, move |_, supervisor| {
-                SessionsActor::spawn(arguments.clone(), supervisor)
-            });
+        let sessions = ChildSpec::plain(
+            self.tree.register_plain("sessions", Some(SUPERVISOR)),
+            RestartPolicy::VITAL,
+            move |_, supervisor| SessionsActor::spawn(arguments.clone(), supervisor),
+        );
         let shared = Arc::clone(&self.shared);
-        let connector = ChildSpec::new(&self.connector, RestartPolicy::VITAL, move || (ConnectorActor, Arc::clone(&shared)));
+        let connector =
+            ChildSpec::new(&self.connector, RestartPolicy::VITAL, move || (ConnectorActor, Arc::clone(&shared)));
         vec![gateway, sessions, connector]
     }
 }

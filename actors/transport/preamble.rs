@@ -71,7 +71,9 @@ impl RejectReason {
             Self::WrongCluster => "the peer belongs to a cluster with a different name",
             Self::UnknownNode => "the peer is unknown to this node",
             Self::WrongDirection => "the peer connected in the wrong direction",
-            Self::TlsRequired => "TLS is required but the peer does not use it: add a `[tls]` table to its configuration",
+            Self::TlsRequired => {
+                "TLS is required but the peer does not use it: add a `[tls]` table to its configuration"
+            }
             Self::WrongCertificate => "the peer's certificate does not match the node ID it claims",
         }
     }
@@ -177,7 +179,10 @@ mod tests {
         let written = twin.encode();
         assert_eq!(RejectReason::from_code(written[0]), Some(RejectReason::UnknownNode));
         assert_eq!(DuplicateProcess::read(&mut &written[1..]).await.unwrap(), twin);
-        assert!(DuplicateProcess::read(&mut &written[1..5]).await.is_err() && DuplicateProcess::read(&mut &[][..]).await.is_err());
+        assert!(
+            DuplicateProcess::read(&mut &written[1..5]).await.is_err()
+                && DuplicateProcess::read(&mut &[][..]).await.is_err()
+        );
         let far = DuplicateProcess { address: "a".repeat(300), ..twin };
         assert_eq!(DuplicateProcess::read(&mut &far.encode()[1..]).await.unwrap().address.len(), 255);
     }
@@ -185,7 +190,13 @@ mod tests {
     #[test]
     fn rejection_codes_round_trip() {
         let of_tls = [RejectReason::TlsRequired, RejectReason::WrongCertificate];
-        let others = [RejectReason::Version, RejectReason::WrongNode, RejectReason::WrongCluster, RejectReason::UnknownNode, RejectReason::WrongDirection];
+        let others = [
+            RejectReason::Version,
+            RejectReason::WrongNode,
+            RejectReason::WrongCluster,
+            RejectReason::UnknownNode,
+            RejectReason::WrongDirection,
+        ];
         for turned in others.into_iter().chain(of_tls) {
             assert_eq!(RejectReason::from_code(turned as u8), Some(turned));
         }

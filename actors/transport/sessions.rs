@@ -199,7 +199,8 @@ impl SessionsState {
         match Actor::spawn_linked(None, session, stream, myself.get_cell()).await {
             Ok((actor, _ends)) => {
                 stop_unless_ready(actor.clone(), DIAL_DEADLINE);
-                let session = PeerSession { actor, number, peer, address, boot: None, authenticated: false, ready: false };
+                let session =
+                    PeerSession { actor, number, peer, address, boot: None, authenticated: false, ready: false };
                 self.sessions.insert(session.actor.get_id(), session);
             }
             Err(error) => tracing::warn!(%peer, %error, "cannot start a peer session"),
@@ -252,7 +253,8 @@ impl SessionsState {
     /// Publishes a route for each new remote gateway whose session is ready.
     fn add_gateways(&mut self, gateways: &[ActorCell]) {
         for gateway in gateways {
-            let session = self.sessions.values().find(|session| session.ready && belongs_to_session(gateway, session.number));
+            let session =
+                self.sessions.values().find(|session| session.ready && belongs_to_session(gateway, session.number));
             let Some(session) = session else { continue };
             let (gateway, since) = (gateway.clone().into(), Instant::now());
             let route = PeerRoute { session: session.actor.clone(), gateway, address: session.address.clone(), since };

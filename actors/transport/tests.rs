@@ -11,7 +11,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use millpond::cluster::{ClusterState, ClusterCommand as Change};
+use millpond::cluster::{ClusterCommand as Change, ClusterState};
 use millpond::id::ShardId;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -20,7 +20,7 @@ use crate::clock::Clock;
 use crate::env::knobs::Knobs;
 use crate::env::{Blocking, Env, Halt};
 use crate::links::tests::{StubEnv, add_node_command, apply_and_publish, single_node_cluster};
-use crate::links::{RpcResponder, Fault, Inbound, LinksActor, LinksArguments, Method, PeerState};
+use crate::links::{Fault, Inbound, LinksActor, LinksArguments, Method, PeerState, RpcResponder};
 use crate::supervision::{TreeIdentity, spawn_root};
 use tokio::sync::watch;
 
@@ -168,7 +168,9 @@ async fn run_command(
             print_event("crashed");
         }
         ["received"] => print_event(&format!("received {}", received.load(Ordering::Relaxed))),
-        ["admit", peer, address] => apply_and_publish(node_state, &add_node_command(NodeId(peer.parse().unwrap()), address)),
+        ["admit", peer, address] => {
+            apply_and_publish(node_state, &add_node_command(NodeId(peer.parse().unwrap()), address))
+        }
         ["remove", peer] => apply_and_publish(node_state, &Change::RemoveNode { node: NodeId(peer.parse().unwrap()) }),
         ["connection"] => print_event(&format!("connection {:?}", links.peers()[0].connection)),
         ["reports"] => print_event(&format!("reports {:?}", links.peers())),

@@ -114,7 +114,8 @@ fn collect(actor: &ActorReport, detail: TreeDetail, before: [&str; 2], rows: &mu
     // Healthy siblings of an unhealthy actor share one row.
     let (healthy, shown): (Vec<&ActorReport>, Vec<&ActorReport>) =
         actor.children.iter().partition(|child| actor.parent.is_some() && folds(child));
-    let (healthy, shown) = if healthy.len() > 1 { (healthy, shown) } else { (Vec::new(), actor.children.iter().collect()) };
+    let (healthy, shown) =
+        if healthy.len() > 1 { (healthy, shown) } else { (Vec::new(), actor.children.iter().collect()) };
     for (at, child) in shown.iter().enumerate() {
         let last = healthy.is_empty() && at + 1 == shown.len();
         let (branch, below) = if last { ("└─ ", "   ") } else { ("├─ ", "│  ") };

@@ -60,7 +60,10 @@ impl AccessModel {
     /// Returns the command that creates a token.
     pub(crate) fn create(token: u64) -> ClusterCommand {
         let grant = Grant { roles: [Role::Read].into(), ..Grant::default() };
-        ClusterCommand::CreateToken { hash: hash(token), token: Token { name: name(token), grant, created: 0, expires: None } }
+        ClusterCommand::CreateToken {
+            hash: hash(token),
+            token: Token { name: name(token), grant, created: 0, expires: None },
+        }
     }
 
     /// Returns the command that revokes a token, or `None` if its creation has not been acknowledged.
@@ -119,7 +122,12 @@ impl AccessModel {
     }
 }
 
-fn contradiction(node: NodeId, token: u64, revoked: Revoked, authenticated: &Result<Principal, AccessError>) -> Option<String> {
+fn contradiction(
+    node: NodeId,
+    token: u64,
+    revoked: Revoked,
+    authenticated: &Result<Principal, AccessError>,
+) -> Option<String> {
     match (revoked, authenticated) {
         (Revoked::Yes, Ok(_)) => Some(format!("node {node} accepts revoked token {token}")),
         (Revoked::No, Err(AccessError::UnknownToken)) => {
@@ -131,7 +139,12 @@ fn contradiction(node: NodeId, token: u64, revoked: Revoked, authenticated: &Res
 
 /// Sends as much as the rate-limited tenant is allowed to, through any node that is in contact with a majority. Checks token authentication
 /// on every node between requests. Runs until cancelled.
-pub(crate) async fn run_limited_tenant(nodes: Vec<Arc<Node>>, observed: Arc<Observer>, access_model: Arc<AccessModel>, mut dice: SimRng) {
+pub(crate) async fn run_limited_tenant(
+    nodes: Vec<Arc<Node>>,
+    observed: Arc<Observer>,
+    access_model: Arc<AccessModel>,
+    mut dice: SimRng,
+) {
     let (mut admitted, mut incarnations) = (0, BTreeSet::new());
     loop {
         sleep(Duration::from_millis(dice.between(1, PAUSE_MS))).await;

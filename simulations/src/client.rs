@@ -24,7 +24,13 @@ pub struct HttpResponse {
 }
 
 /// Sends a request. Returns `None` if the node is down, dies during the request, or times out.
-pub async fn call(node: &Node, method: Method, uri: &str, headers: &[(&str, &str)], body: Bytes) -> Option<HttpResponse> {
+pub async fn call(
+    node: &Node,
+    method: Method,
+    uri: &str,
+    headers: &[(&str, &str)],
+    body: Bytes,
+) -> Option<HttpResponse> {
     let up = node.up()?;
     let mut request = Request::builder().method(method).uri(uri);
     for (name, value) in headers {

@@ -25,7 +25,9 @@ pub fn verify_snapshot_files(disk: &LossyDisk, shard: &str) -> Option<String> {
     };
     files.segments.iter().find_map(|meta| match repair::check_segment(&disk, shard, (meta.from, meta.to)) {
         Ok(SegmentHealth::Intact(_)) => None,
-        Ok(SegmentHealth::Unreferenced | SegmentHealth::Reencoded(_)) => Some(format!("{} does not match the snapshot", meta.name())),
+        Ok(SegmentHealth::Unreferenced | SegmentHealth::Reencoded(_)) => {
+            Some(format!("{} does not match the snapshot", meta.name()))
+        }
         Ok(SegmentHealth::Damaged(_, damage)) => Some(format!("{}: {}", damage.file, damage.why)),
         Err(error) => Some(format!("cannot read {}: {error}", meta.name())),
     })

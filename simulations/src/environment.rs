@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use millpond::storage::lossy::{SeededRng, LossyDisk};
+use millpond::storage::lossy::{LossyDisk, SeededRng};
 use millpond_actors::clock::Clock;
 use millpond_actors::env::{Blocking, ExitReason, Halt, Pool, Random};
 use tokio::time::{Instant, sleep};

@@ -82,8 +82,7 @@ pub(crate) fn save_plan(dir: &Path, prefix: &str, case: &Case) -> Result<PathBuf
 pub(crate) fn write(path: &Path, case: &Case) -> Result<()> {
     let text = serde_json::to_string_pretty(case).expect("a case is plain data") + "\n";
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-    dir
-        .map_or(Ok(()), fs::create_dir_all)
+    dir.map_or(Ok(()), fs::create_dir_all)
         .with_context(|| format!("creating the parent directory of {}", path.display()))?;
     fs::write(path, text).with_context(|| format!("writing {}", path.display()))
 }
@@ -104,6 +103,7 @@ fn commit() -> String {
         return built.to_owned();
     }
     let output = Command::new("git").args(["describe", "--always", "--dirty", "--abbrev=40", "--exclude=*"]).output();
-    let output = output.ok().filter(|output| output.status.success()).and_then(|output| String::from_utf8(output.stdout).ok());
+    let output =
+        output.ok().filter(|output| output.status.success()).and_then(|output| String::from_utf8(output.stdout).ok());
     output.map_or_else(|| "unknown".to_owned(), |output| output.trim().to_owned())
 }

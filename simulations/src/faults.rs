@@ -11,7 +11,7 @@ use crate::case::{Case, Fault, FileKind};
 use crate::disk_checks;
 use crate::membership;
 use crate::network::{Network, NetworkConditions};
-use crate::node::{StopReason, DesiredState, Node};
+use crate::node::{DesiredState, Node, StopReason};
 use crate::observe::Observer;
 
 /// Actors whose panics may stop the node: the WAL writer immediately, the others when their restart budget is exhausted.
@@ -89,8 +89,12 @@ impl FaultInjector {
     /// Injects a fault. A fault with a precondition waits until `end` at the latest.
     fn inject(self: &Arc<Self>, fault: Fault, end: Instant) {
         match fault {
-            Fault::Crash { node, down_ms } => self.with_live_node(node, |node| node.end(StopReason::PowerLost, millis(down_ms))),
-            Fault::Kill { node, down_ms } => self.with_live_node(node, |node| node.end(StopReason::Killed, millis(down_ms))),
+            Fault::Crash { node, down_ms } => {
+                self.with_live_node(node, |node| node.end(StopReason::PowerLost, millis(down_ms)))
+            }
+            Fault::Kill { node, down_ms } => {
+                self.with_live_node(node, |node| node.end(StopReason::Killed, millis(down_ms)))
+            }
             Fault::PowerOffAfter { node, operations, down_ms } => {
                 self.with_live_node(node, |node| node.power_off_after(operations, millis(down_ms)));
             }
@@ -111,7 +115,8 @@ impl FaultInjector {
             Fault::Partition { side, for_ms } => self.cut(self.links_across(|node| side.contains(&node)), for_ms),
             Fault::Bridge { node, for_ms } => self.bridge(node, for_ms),
             Fault::Weather { drop, repeat, delay_ms, for_ms } => {
-                let delay_us = (self.baseline_conditions.delay_us.0, self.baseline_conditions.delay_us.1.max(delay_ms * 1_000));
+                let delay_us =
+                    (self.baseline_conditions.delay_us.0, self.baseline_conditions.delay_us.1.max(delay_ms * 1_000));
                 let (drop, repeat) = (u64::from(drop), u64::from(repeat));
                 self.network.set_conditions(NetworkConditions { drop, repeat, delay_us, reorders: true });
                 let injector = Arc::clone(self);
@@ -135,7 +140,9 @@ impl FaultInjector {
                 });
             }
             Fault::FlipBit { node, file, place: position } => self.flip(node, file, position),
-            Fault::ClockJump { node, by_ms } => self.with_live_node(node, |node| node.clock.jump(by_ms.saturating_mul(1_000_000))),
+            Fault::ClockJump { node, by_ms } => {
+                self.with_live_node(node, |node| node.clock.jump(by_ms.saturating_mul(1_000_000)))
+            }
         }
     }
 

@@ -8,9 +8,9 @@ mod damage;
 mod faults;
 mod knobs;
 mod mistakes;
+mod scenario;
 mod senders;
 mod shortage;
-mod scenario;
 mod upgrade;
 
 use millpond::storage::lossy::SeededRng;

@@ -85,7 +85,13 @@ impl GroupChecker {
 
     /// Records the configuration that a replica reports at a log index. Returns any violation, and whether this is the first report of a
     /// learner's promotion.
-    pub fn configuration_changed(&mut self, shard: &str, index: u64, members: Configuration, node: &str) -> (Option<String>, bool) {
+    pub fn configuration_changed(
+        &mut self,
+        shard: &str,
+        index: u64,
+        members: Configuration,
+        node: &str,
+    ) -> (Option<String>, bool) {
         let group = self.configurations.entry(shard.to_owned()).or_default();
         if let Some(known) = group.get(&index) {
             let other = *known != members;
@@ -104,7 +110,13 @@ impl GroupChecker {
 
     /// Checks the configuration that a replica starts with against the last known one at or before `index`. An empty configuration is
     /// valid: the replica learns it from the Raft log.
-    pub fn check_initial_configuration(&mut self, shard: &str, index: u64, members: &Configuration, node: &str) -> Option<String> {
+    pub fn check_initial_configuration(
+        &mut self,
+        shard: &str,
+        index: u64,
+        members: &Configuration,
+        node: &str,
+    ) -> Option<String> {
         if *members == Configuration::default() {
             return None;
         }
@@ -156,7 +168,9 @@ impl GroupChecker {
     /// Records the completion of a move. Returns the coverage counters to increment and any violation. Only the first report counts.
     pub fn move_completed(&mut self, id: u64, shard: &str, now: Duration) -> (Vec<&'static str>, Option<String>) {
         let joint = self.is_joint(shard);
-        let Some(over) = self.moves.get_mut(&id).filter(|under_way| !under_way.finished) else { return (Vec::new(), None) };
+        let Some(over) = self.moves.get_mut(&id).filter(|under_way| !under_way.finished) else {
+            return (Vec::new(), None);
+        };
         over.finished = true;
         let mut rare = vec!["move completed"];
         if over.rehomes {
@@ -220,14 +234,21 @@ mod tests {
         assert_eq!(groups.configuration_changed("shard-0", 9, joint.clone(), "1"), (None, true));
         assert!(groups.configuration_changed("shard-0", 9, learner.clone(), "3").0.unwrap().starts_with("members: "));
         assert_eq!(groups.check_initial_configuration("shard-0", 8, &learner, "4"), None);
-        assert_eq!(groups.check_initial_configuration("shard-0", 6, &joint, "4"), None, "no configuration is known at that index");
+        assert_eq!(
+            groups.check_initial_configuration("shard-0", 6, &joint, "4"),
+            None,
+            "no configuration is known at that index"
+        );
         assert_eq!(
             groups.check_initial_configuration("shard-0", 8, &Configuration::default(), "4"),
             None,
             "the replica learns its configuration from the Raft log"
         );
         assert_eq!(groups.check_initial_configuration("shard-0", 0, &configuration(&[1, 2, 3], &[], &[]), "1"), None);
-        assert!(groups.check_initial_configuration("shard-0", 0, &joint, "2").is_some(), "differs from the group's initial configuration");
+        assert!(
+            groups.check_initial_configuration("shard-0", 0, &joint, "2").is_some(),
+            "differs from the group's initial configuration"
+        );
         assert!(groups.check_initial_configuration("shard-0", 8, &joint, "4").unwrap().contains("entry 7"));
         assert!(groups.any_joint());
     }
@@ -239,7 +260,10 @@ mod tests {
         groups.record_fault(second(1), second(2));
         groups.move_started(1, "rehome", second(3));
         groups.move_started(1, "rehome", second(4));
-        assert_eq!(groups.move_completed(1, "shard-0", second(5)), (vec!["move completed", "rehoming completed"], None));
+        assert_eq!(
+            groups.move_completed(1, "shard-0", second(5)),
+            (vec!["move completed", "rehoming completed"], None)
+        );
         assert_eq!(groups.move_completed(1, "shard-0", second(5)), (Vec::new(), None));
         groups.move_started(2, "given-up", second(6));
         groups.record_fault(second(7), second(9));
@@ -255,8 +279,14 @@ mod tests {
     fn a_current_or_outgoing_voter_must_not_be_removed() {
         let mut groups = GroupChecker::default();
         groups.configuration_changed("shard-0", 9, configuration(&[1, 2, 4], &[1, 2, 3], &[5]), "1");
-        assert!(groups.check_removed_replica("shard-0", 3).is_some() && groups.check_removed_replica("shard-0", 4).is_some());
-        assert_eq!((groups.check_removed_replica("shard-0", 5), groups.check_removed_replica("shard-0", 6)), (None, None));
+        assert!(
+            groups.check_removed_replica("shard-0", 3).is_some()
+                && groups.check_removed_replica("shard-0", 4).is_some()
+        );
+        assert_eq!(
+            (groups.check_removed_replica("shard-0", 5), groups.check_removed_replica("shard-0", 6)),
+            (None, None)
+        );
         groups.configuration_changed("shard-0", 10, configuration(&[1, 2, 4], &[], &[]), "1");
         assert_eq!(groups.check_removed_replica("shard-0", 3), None);
     }
@@ -279,12 +309,21 @@ mod tests {
         let mut groups = GroupChecker::default();
         let (then, now) = (Duration::from_secs(1), Duration::from_secs(2));
         groups.non_member(4, then);
-        assert!(groups.check_participation(4, "metadata", now).is_some() && groups.check_participation(3, "metadata", now).is_none());
-        assert!(groups.check_participation(4, "metadata", then).is_none(), "the previous incarnation was still stopping");
+        assert!(
+            groups.check_participation(4, "metadata", now).is_some()
+                && groups.check_participation(3, "metadata", now).is_none()
+        );
+        assert!(
+            groups.check_participation(4, "metadata", then).is_none(),
+            "the previous incarnation was still stopping"
+        );
         groups.node_admitted(4);
         assert!(groups.check_participation(4, "metadata", now).is_none());
         assert_eq!((groups.joined(4), groups.joined(4)), (true, false));
-        assert_eq!((groups.node_state_changed(4, "draining"), groups.node_state_changed(4, "removed")), (None, Some("drained node removed")));
+        assert_eq!(
+            (groups.node_state_changed(4, "draining"), groups.node_state_changed(4, "removed")),
+            (None, Some("drained node removed"))
+        );
         assert_eq!(groups.node_state_changed(4, "removed"), None);
     }
 }

@@ -20,13 +20,13 @@
 //! Requests are not atomic: each record has its own linearization point between the request and its response. A "maybe" request can take
 //! effect at any time after it was sent. The checker uses no clock, and sees a record only as an id and a digest.
 
-mod counts;
-mod violations;
 mod checker;
-mod timeline;
+mod counts;
 mod replicas;
 #[cfg(test)]
 mod tests;
+mod timeline;
+mod violations;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -10,25 +10,25 @@
 //! - [`wal`] tests one WAL against a [`model`], on a disk with lost writes, torn writes and bit flips.
 
 mod access;
-pub mod query_check;
+pub mod block_corruption;
 pub mod case;
 pub mod client;
 pub mod disk_checks;
-pub mod generator;
+pub mod environment;
 pub mod faults;
 pub mod fuzz;
-pub mod environment;
+pub mod generator;
 pub mod groups;
 pub mod history;
-pub mod block_corruption;
 pub mod membership;
 mod memory;
 pub mod model;
-pub mod reference;
 pub mod network;
 pub mod node;
 pub mod observe;
 pub mod operate;
+pub mod query_check;
+pub mod reference;
 pub mod shrink;
 pub mod trace;
 pub mod wal;

@@ -89,6 +89,7 @@ pub fn placement_problem(cluster: &ClusterState, nodes: &[Arc<Node>]) -> Option<
             return None;
         }
         // A surplus replica is kept while one of the other replicas is unavailable.
-        (replica_count < wanted || lacking.is_none()).then(|| format!("{shard} has {replica_count} replicas instead of {wanted}"))
+        (replica_count < wanted || lacking.is_none())
+            .then(|| format!("{shard} has {replica_count} replicas instead of {wanted}"))
     })
 }

@@ -17,7 +17,9 @@ const CANCELLATION_DELAY: Duration = Duration::from_millis(500);
 
 /// Returns a node's memory pools, or none if it is down.
 fn pools(node: &Node) -> Vec<(&'static str, MemoryPool)> {
-    let of = |up: crate::node::RunningNode| vec![("requests", up.context.memory.requests), ("queries", up.context.memory.queries)];
+    let of = |up: crate::node::RunningNode| {
+        vec![("requests", up.context.memory.requests), ("queries", up.context.memory.queries)]
+    };
     node.up().map(of).unwrap_or_default()
 }
 

@@ -13,7 +13,7 @@ use millpond_actors::links::Links;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::block_corruption;
-use crate::node::{StopReason, SimIncarnation};
+use crate::node::{SimIncarnation, StopReason};
 use crate::observe::Observer;
 
 /// Delay before reconnecting after a connection is dropped.
@@ -88,14 +88,19 @@ impl Network {
     async fn attach_duplicate(self, incarnation: Arc<SimIncarnation>, links: Links) {
         while incarnation.is_alive() {
             let ends = self.state().endpoints.clone();
-            let reaches = |peer: &NodeId| self.is_reachable(incarnation.node, *peer) && self.is_reachable(*peer, incarnation.node);
+            let reaches = |peer: &NodeId| {
+                self.is_reachable(incarnation.node, *peer) && self.is_reachable(*peer, incarnation.node)
+            };
             let mut waits = false;
             for (peer, (_, others)) in ends.iter().filter(|(peer, _)| **peer != incarnation.node && reaches(peer)) {
                 let answered = matches!(timeout(RECONNECT_DELAY * 20, others.probe(incarnation.node)).await, Ok(Ok(_)));
-                let connected = self.state().endpoints.contains_key(&incarnation.node) && others.is_connected(incarnation.node);
+                let connected =
+                    self.state().endpoints.contains_key(&incarnation.node) && others.is_connected(incarnation.node);
                 match ArrivalDecision::of(connected, answered) {
                     ArrivalDecision::Accept => {}
-                    ArrivalDecision::Duplicate => return links.report_duplicate_process(format!("a host connected to node {peer}")),
+                    ArrivalDecision::Duplicate => {
+                        return links.report_duplicate_process(format!("a host connected to node {peer}"));
+                    }
                     ArrivalDecision::Wait => waits = true,
                 }
             }
@@ -249,7 +254,9 @@ impl PeerLink for Port {
         if !self.incarnation.is_alive() || self.network.is_displaced(&self.incarnation) {
             return;
         }
-        let frame = block_corruption::maybe_corrupt(&frame, self.network.corruption_per_mille, &mut self.network.state().rng).unwrap_or(frame);
+        let frame =
+            block_corruption::maybe_corrupt(&frame, self.network.corruption_per_mille, &mut self.network.state().rng)
+                .unwrap_or(frame);
         let fate = self.network.arrival_times(from, to);
         self.network.observed.frame(from, to, &frame, fate.len());
         if !self.network.is_reachable(from, to) {

@@ -8,22 +8,22 @@ use std::time::Duration;
 use millpond::class::ErrorClass;
 use millpond::cluster::{Build, ClusterState, VersionRange};
 use millpond::config::Config;
-use millpond::id::{ClusterVersion, NodeId, DataDirId};
+use millpond::id::{ClusterVersion, DataDirId, NodeId};
 use millpond::storage::disk::Disk as _;
 use millpond::storage::lossy::LossyDisk;
 use millpond::storage::wal::WalOptions;
-use millpond_actors::boot::{BootError, DataDir, BootHandles, start};
+use millpond_actors::boot::{BootError, BootHandles, DataDir, start};
 use millpond_actors::clock::Clock;
+use millpond_actors::context::NodeContext;
 use millpond_actors::env::knobs::Knobs;
-use millpond_actors::env::{ExitReason, Env, Random};
+use millpond_actors::env::{Env, ExitReason, Random};
 use millpond_actors::listeners::http::server::service::HttpService;
 use millpond_actors::node::NodeHandle;
 use millpond_actors::query::QueryAdmission;
-use millpond_actors::context::NodeContext;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
-use crate::environment::{WorkLatency, SimClock, SimHalt, SimRandom, SimThreads};
+use crate::environment::{SimClock, SimHalt, SimRandom, SimThreads, WorkLatency};
 use crate::network::Network;
 use crate::observe::Observer;
 
@@ -373,7 +373,11 @@ impl Node {
 
     /// Creates a duplicate process on a copy of the disk. The duplicate must exit.
     pub fn duplicate(&self, copy: LossyDisk) -> Arc<Self> {
-        let state = State { is_duplicate: true, has_lost_data: true, ..State::new(copy, DesiredState::Running, self.is_older()) };
+        let state = State {
+            is_duplicate: true,
+            has_lost_data: true,
+            ..State::new(copy, DesiredState::Running, self.is_older())
+        };
         Arc::new(Self {
             id: self.id,
             clock: Arc::clone(&self.clock),
@@ -503,8 +507,9 @@ impl Node {
     fn check_cluster_version(&self, known: &ClusterState) {
         if self.is_older() && known.version() > ClusterVersion::FIRST {
             let (id, cluster_version) = (self.id, known.version());
-            self.observed
-                .violation(format_args!("level: node {id} runs an older build but applied cluster version {cluster_version}"));
+            self.observed.violation(format_args!(
+                "level: node {id} runs an older build but applied cluster version {cluster_version}"
+            ));
         }
     }
 
@@ -515,7 +520,10 @@ impl Node {
 
     /// Returns the build information that the node advertises.
     fn build(&self) -> Build {
-        let known = |cluster_version: ClusterVersion| VersionRange { oldest: ClusterVersion::FIRST.0, newest: cluster_version.0 };
+        let known = |cluster_version: ClusterVersion| VersionRange {
+            oldest: ClusterVersion::FIRST.0,
+            newest: cluster_version.0,
+        };
         let protocol = known(if self.is_older() { ClusterVersion::FIRST } else { ClusterVersion::NEWEST });
         Build { protocol, ..Build::default() }
     }
@@ -575,9 +583,15 @@ impl Node {
         }
         let boot = data_dir.identity.boot;
         let incarnation = Arc::new(SimIncarnation::new(self.id));
-        let handles =
-            BootHandles { build: self.build(), ..BootHandles::new(&config, boot, Arc::clone(&self.clock) as Arc<dyn Clock>) };
-        let halt = Arc::new(SimHalt { incarnation: incarnation.clone(), disk: disk.clone(), observed: Arc::clone(&self.observed) });
+        let handles = BootHandles {
+            build: self.build(),
+            ..BootHandles::new(&config, boot, Arc::clone(&self.clock) as Arc<dyn Clock>)
+        };
+        let halt = Arc::new(SimHalt {
+            incarnation: incarnation.clone(),
+            disk: disk.clone(),
+            observed: Arc::clone(&self.observed),
+        });
         let env = Env {
             node: self.id,
             boot,

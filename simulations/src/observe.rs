@@ -6,7 +6,7 @@ use std::fmt::{self, Write as _};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use millpond::id::{NodeId, DataDirId};
+use millpond::id::{DataDirId, NodeId};
 use millpond::storage::lossy::LossyDisk;
 use millpond_actors::env::Frame;
 use tracing::field::{Field, Visit};
@@ -342,7 +342,8 @@ impl Observer {
         self.check_participation(fields, &shard);
         let (home, members) = {
             let mut state = self.state();
-            let members = state.groups.check_initial_configuration(&shard, index, &fields.configuration(), &node.to_string());
+            let members =
+                state.groups.check_initial_configuration(&shard, index, &fields.configuration(), &node.to_string());
             (state.groups.replica_started(node, &shard, id), members)
         };
         self.report_if_any(home);
@@ -358,7 +359,9 @@ impl Observer {
             state.disks.get(&node).filter(|_| !state.damaged.contains(&node)).cloned()
         };
         let wrong = disk.and_then(|disk| disk_checks::verify_snapshot_files(&disk, &shard));
-        self.report_if_any(wrong.map(|why| format!("copy: node {node} installed a snapshot with an invalid file: {why}")));
+        self.report_if_any(
+            wrong.map(|why| format!("copy: node {node} installed a snapshot with an invalid file: {why}")),
+        );
     }
 
     fn move_started(&self, fields: &EventFields) {

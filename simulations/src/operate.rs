@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use millpond::access::TenantLimits;
 use millpond::class::ErrorClass;
-use millpond::cluster::{ClusterState, ClusterCommand};
+use millpond::cluster::{ClusterCommand, ClusterState};
 use millpond::consensus::Role;
 use millpond::id::{ClusterVersion, NodeId, ShardId};
 use millpond::placement::{MemberState, MoveReason};
@@ -109,13 +109,16 @@ impl Operators {
             Operation::Move { shard, pick } => move_command(&cluster, ShardId(shard), pick),
             Operation::Drain { node } => Ok(ClusterCommand::DrainNode { node: NodeId(node) }),
             Operation::Undrain { node } => Ok(ClusterCommand::UndrainNode { node: NodeId(node) }),
-            Operation::SetReplication { copies: replication_factor } => self.set_replication(&cluster, replication_factor),
+            Operation::SetReplication { copies: replication_factor } => {
+                self.set_replication(&cluster, replication_factor)
+            }
             Operation::Exchange { node, newer } => return self.switch_build(node, newer),
             Operation::FinishUpgrade => self.finish_upgrade(attempt_number),
             Operation::CreateToken { token } => Ok(AccessModel::create(token)),
-            Operation::RevokeToken { token } => {
-                self.access_model.revoke(token).ok_or_else(|| Attempt::Retry("the token has not been created yet".to_owned()))
-            }
+            Operation::RevokeToken { token } => self
+                .access_model
+                .revoke(token)
+                .ok_or_else(|| Attempt::Retry("the token has not been created yet".to_owned())),
             Operation::LimitTenant { rate } => Ok(AccessModel::limit(rate)),
             Operation::LimitStreams { streams } => {
                 let limits = TenantLimits { streams: Some(streams), ..TenantLimits::default() };
@@ -124,7 +127,10 @@ impl Operators {
         };
         match command {
             // The HTTP routes make the same check, because a node on the previous build would not understand the command.
-            Ok(command) if command.min_cluster_version() > cluster.version() && !matches!(command, ClusterCommand::RaiseLevel { .. }) => {
+            Ok(command)
+                if command.min_cluster_version() > cluster.version()
+                    && !matches!(command, ClusterCommand::RaiseLevel { .. }) =>
+            {
                 Attempt::Retry("the upgrade is not finished".to_owned())
             }
             Ok(command) => {
@@ -172,7 +178,8 @@ impl Operators {
         let up = ups.get(attempt_number % ups.len().max(1)).ok_or_else(|| again("no cluster member is up"))?;
         let node_state = &up.context.state;
         let cluster_versions = node_state.peers().supported_versions();
-        let unheard = |node: &Arc<Node>| node.is_older() && cluster_versions.get(&node.id) > Some(&ClusterVersion::FIRST);
+        let unheard =
+            |node: &Arc<Node>| node.is_older() && cluster_versions.get(&node.id) > Some(&ClusterVersion::FIRST);
         let upgrade = node_state.cluster().borrow().upgrade_status(&cluster_versions);
         if upgrade.blocking_nodes.is_empty() && !self.nodes.iter().any(unheard) {
             self.is_finishing_upgrade.store(true, Ordering::Relaxed);
@@ -187,7 +194,9 @@ impl Operators {
     fn set_replication(&self, cluster: &ClusterState, replication_factor: u32) -> Result<ClusterCommand, Attempt> {
         let is_away = |node: &&Arc<Node>| state(cluster, node).is_some() && node.up().is_none();
         match self.nodes.iter().find(is_away) {
-            Some(away) if replication_factor < cluster.replication_factor() => Err(Attempt::Retry(format!("node {} is down", away.id))),
+            Some(away) if replication_factor < cluster.replication_factor() => {
+                Err(Attempt::Retry(format!("node {} is down", away.id)))
+            }
             Some(_) | None => Ok(ClusterCommand::SetReplication { copies: replication_factor }),
         }
     }
@@ -195,7 +204,8 @@ impl Operators {
     fn add(&self, id: u64) -> Result<ClusterCommand, Attempt> {
         let node = self.node(id)?;
         node.switch_on();
-        let data_dir = node.data_dir_id().ok_or_else(|| Attempt::Retry("the node has no data directory yet".to_owned()))?;
+        let data_dir =
+            node.data_dir_id().ok_or_else(|| Attempt::Retry("the node has no data directory yet".to_owned()))?;
         let settings = node.config.cluster.node(node.id).expect("a node is listed in its own cluster file");
         let zone = settings.zone.as_ref().map_or("", |zone| zone.as_str()).to_owned();
         self.observed.node_admitted(node.id);
@@ -205,7 +215,8 @@ impl Operators {
     /// Returns the command only if the node's data directory differs from the one that the cluster has recorded.
     fn replace(&self, cluster: &ClusterState, id: u64) -> Result<ClusterCommand, Attempt> {
         let node = self.node(id)?;
-        let data_dir = node.data_dir_id().ok_or_else(|| Attempt::Retry("the node has no data directory yet".to_owned()))?;
+        let data_dir =
+            node.data_dir_id().ok_or_else(|| Attempt::Retry("the node has no data directory yet".to_owned()))?;
         let member = cluster.members().get(&node.id);
         if member.is_none_or(|member| member.store == data_dir) {
             return Err(Attempt::Retry("the node's data directory has not changed".to_owned()));
@@ -244,8 +255,9 @@ impl Operators {
         let Some(placement) = cluster.placement(shard) else {
             return Attempt::Retry("the shard has not been placed yet".to_owned());
         };
-        let leads =
-            |up: &RunningNode| up.context.state.shards().status(shard).is_some_and(|status| status.role == Role::Leader);
+        let leads = |up: &RunningNode| {
+            up.context.state.shards().status(shard).is_some_and(|status| status.role == Role::Leader)
+        };
         let Some(leader) = self.nodes.iter().filter_map(|node| node.up()).find(leads) else {
             return Attempt::Retry("the shard has no leader".to_owned());
         };

@@ -135,7 +135,7 @@ impl<T: CandidateRunner> Shrinker<'_, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::case::{Operation, TimedOperation, TimedFault};
+    use crate::case::{Operation, TimedFault, TimedOperation};
     use crate::generator;
 
     /// Fails the candidates that match a predicate, and counts the attempts.
@@ -165,8 +165,11 @@ mod tests {
         let mut case = (0..).map(|seed| generator::draw(seed, 3)).find(|case| case.faults.len() >= 12).unwrap();
         case.knobs.clients = 4;
         case.operations.clear();
-        let spaced =
-            case.faults.into_iter().zip(1..).map(|(timed, at): (TimedFault, u64)| TimedFault { at_ms: at * 500, ..timed });
+        let spaced = case
+            .faults
+            .into_iter()
+            .zip(1..)
+            .map(|(timed, at): (TimedFault, u64)| TimedFault { at_ms: at * 500, ..timed });
         case.faults = spaced.collect();
         case.busy_ms = 20_000;
         case
@@ -186,7 +189,8 @@ mod tests {
 
     #[test]
     fn shrinking_removes_irrelevant_operations() {
-        let operations = (1..=6).map(|node| TimedOperation { at_ms: node * 3_000, operation: Operation::Drain { node } });
+        let operations =
+            (1..=6).map(|node| TimedOperation { at_ms: node * 3_000, operation: Operation::Drain { node } });
         let case = Case { operations: operations.collect(), ..case_with_many_faults() };
         let (fault, operation) = (case.faults[7].clone(), case.operations[4]);
         let found = shrunk(&case, 500, |case| case.faults.contains(&fault) && case.operations.contains(&operation));

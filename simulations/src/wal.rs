@@ -15,10 +15,10 @@ use millpond::entry::{Entry, EntryKind, HardState, Position, RecoveredRaftLog};
 use millpond::id::{Index, ReplicaId, ShardId, Term};
 use millpond::storage::disk::Disk;
 use millpond::storage::error::StorageError;
-use millpond::storage::lossy::{SeededRng, LossyDisk};
+use millpond::storage::lossy::{LossyDisk, SeededRng};
 use millpond::storage::wal::{RaftLogOp, Wal, WalOptions};
 
-use crate::model::{WalModel, RaftLogId, Step, describe, last_index, steps};
+use crate::model::{RaftLogId, Step, WalModel, describe, last_index, steps};
 
 /// Default number of steps per seed.
 pub const STEPS: u32 = 300;

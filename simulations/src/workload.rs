@@ -3,13 +3,13 @@
 //! All calls are recorded in the history, which is checked at the end of the run. The contents of a response are checked immediately
 //! against the records that were sent.
 
+pub mod line;
+mod protocols;
 mod query_client;
+mod senders;
 mod sent_records;
 mod slow_client;
-mod protocols;
 mod tail_client;
-pub mod line;
-mod senders;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,22 +28,22 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::query_check::RANGE;
 use crate::case::Knobs;
 use crate::client::{HttpResponse, call, escape, get};
-use crate::generator::SimRng;
 use crate::environment::EPOCH;
-use crate::history::{StoredRecord, History, AppendResult, SentRecord};
-use crate::reference::Record;
+use crate::generator::SimRng;
+use crate::history::{AppendResult, History, SentRecord, StoredRecord};
 use crate::node::{DesiredState, Node};
 use crate::observe::Observer;
+use crate::query_check::RANGE;
+use crate::reference::Record;
+use line::{Format, LineFields};
 use query_client::QueryClient;
+pub(crate) use senders::STREAM_LIMITED_TENANT;
+use senders::{ReturnedRecord, SenderKind, SenderLedger, StreamSender, UNREADABLE};
 use sent_records::SentRecords;
 use slow_client::SlowClient;
 use tail_client::{FilteredTail, TailClient};
-use line::{LineFields, Format};
-pub(crate) use senders::STREAM_LIMITED_TENANT;
-use senders::{SenderKind, SenderLedger, StreamSender, ReturnedRecord, UNREADABLE};
 
 /// Number of clients that run unfiltered tails.
 const TAIL_CLIENTS: u32 = 2;
@@ -124,7 +124,13 @@ impl Workload {
     }
 
     /// Starts all clients, each with its own random stream. The LogQL clients use `asking`, so disabling them does not change the others.
-    pub(crate) fn start(self: &Arc<Self>, seed: u64, asking: SimRng, mut slow_client_rng: SimRng, mut sender_rng: SimRng) {
+    pub(crate) fn start(
+        self: &Arc<Self>,
+        seed: u64,
+        asking: SimRng,
+        mut slow_client_rng: SimRng,
+        mut sender_rng: SimRng,
+    ) {
         let mut seeds = SeededRng::new(seed);
         for client in 0..u64::from(self.knobs.clients) {
             let (workload, rng) = (Arc::clone(self), SeededRng::new(seeds.next_u64()));
@@ -142,7 +148,9 @@ impl Workload {
         }
         if let Some(knobs) = self.knobs.burden.clone() {
             let workload = Arc::clone(self);
-            self.client("burden".to_owned(), async move { SlowClient::new(workload, knobs).run(&mut slow_client_rng).await });
+            self.client("burden".to_owned(), async move {
+                SlowClient::new(workload, knobs).run(&mut slow_client_rng).await
+            });
         }
         if let Some(knobs) = self.knobs.senders {
             for kind in SenderKind::ALL {
@@ -153,7 +161,10 @@ impl Workload {
         if let Some(knobs) = self.knobs.asking.clone() {
             let (mut filter_rng, mut dice) = asking.split();
             let (workload, rng) = (Arc::clone(self), SeededRng::new(filter_rng.next_u64()));
-            self.client("sifter".to_owned(), async move { TailClient::new(workload, rng, Some(filter_rng)).run().await });
+            self.client(
+                "sifter".to_owned(),
+                async move { TailClient::new(workload, rng, Some(filter_rng)).run().await },
+            );
             let workload = Arc::clone(self);
             self.client("asker".to_owned(), async move { QueryClient::new(workload, knobs).run(&mut dice).await });
         }

@@ -11,12 +11,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use millpond::cluster::ClusterState;
-use millpond::config::{ByteSize, ClusterFile, Config, NodeFile, ConfigDuration};
+use millpond::compaction::CompactionThresholds;
+use millpond::config::{ByteSize, ClusterFile, Config, ConfigDuration, NodeFile};
 use millpond::consensus::Role;
 use millpond::id::{Offset, ShardId};
 use millpond::limits;
 use millpond::memory::MemoryPlan;
-use millpond::compaction::CompactionThresholds;
 use millpond::storage::lossy::LossyDisk;
 use millpond::storage::wal::WalOptions;
 use millpond_actors::env::knobs::Knobs as NodeKnobs;
@@ -26,9 +26,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::access;
 use crate::case::{Case, CompactionKnobs, RunReport};
-use crate::generator::SimRng;
+use crate::environment::{SimClock, SimRandom, WorkLatency};
 use crate::faults::{FaultInjector, inject_all};
-use crate::environment::{WorkLatency, SimClock, SimRandom};
+use crate::generator::SimRng;
 use crate::history::{StoredRecord, check};
 use crate::membership;
 use crate::memory;
@@ -109,7 +109,8 @@ impl Simulation {
     fn new(case: &Case, observer: Arc<Observer>) -> Self {
         let knobs = &case.knobs;
         let conditions = NetworkConditions { drop: 0, repeat: 0, delay_us: knobs.latency_us, reorders: false };
-        let network = Network::new(stream(case.seed, "network"), conditions, knobs.spoiled_blocks, Arc::clone(&observer));
+        let network =
+            Network::new(stream(case.seed, "network"), conditions, knobs.spoiled_blocks, Arc::clone(&observer));
         let start = Instant::now();
         let membership = &case.membership;
         let nodes: Vec<Arc<Node>> = (1..=case.nodes + membership.spares)
@@ -149,7 +150,12 @@ impl Simulation {
         self.workload.start(stream(case.seed, "workload"), dice("askers"), dice("bearers"), dice("stream senders"));
         let watching = tokio::spawn(memory::watch(self.nodes.clone(), Arc::clone(&self.observer)));
         let access_model = Arc::clone(&self.operators.access_model);
-        let limited_tenant = access::run_limited_tenant(self.nodes.clone(), Arc::clone(&self.observer), access_model, dice("limited tenant"));
+        let limited_tenant = access::run_limited_tenant(
+            self.nodes.clone(),
+            Arc::clone(&self.observer),
+            access_model,
+            dice("limited tenant"),
+        );
         let limited_tenant = tokio::spawn(limited_tenant);
         let busy = Duration::from_millis(case.busy_ms);
         let faults = inject_all(Arc::clone(&self.injector), case);
@@ -204,8 +210,9 @@ impl Simulation {
                     settled = true;
                 }
                 Some(missing) if Instant::now() >= calm + convergence_timeout + settling => {
-                    self.observer
-                        .violation(format_args!("calm: not converged {convergence_timeout:?} after the last fault: {missing}"));
+                    self.observer.violation(format_args!(
+                        "calm: not converged {convergence_timeout:?} after the last fault: {missing}"
+                    ));
                     return;
                 }
                 Some(_) => sleep(POLL_INTERVAL).await,
@@ -220,7 +227,9 @@ impl Simulation {
 
     /// Returns a reason why the cluster has not converged, if any.
     fn convergence_problem(&self) -> Option<String> {
-        let runs = |node: &&Arc<Node>| node.has_lost_data() && node.desired_state() == DesiredState::Running && node.up().is_some();
+        let runs = |node: &&Arc<Node>| {
+            node.has_lost_data() && node.desired_state() == DesiredState::Running && node.up().is_some()
+        };
         if let Some(node) = self.nodes.iter().chain(&self.injector.duplicates()).find(runs) {
             return Some(format!("node {} is running with a data directory that has lost data", node.id));
         }
@@ -298,7 +307,9 @@ impl Simulation {
         let cluster = membership::latest(&self.nodes);
         let nodes: Vec<Arc<Node>> = self.intact_members(&cluster).cloned().collect();
         if self.observer.has_no_violations() && !nodes.is_empty() && content.len() == self.shards as usize {
-            self.workload.check_queries_after_convergence(&nodes, content, &mut SimRng::new(case.seed, "asking at rest")).await;
+            self.workload
+                .check_queries_after_convergence(&nodes, content, &mut SimRng::new(case.seed, "asking at rest"))
+                .await;
         }
     }
 
@@ -346,8 +357,7 @@ fn parts(case: &Case, id: u64, start: Instant) -> NodeParts {
     let knobs = &case.knobs;
     let seed = |name: &str| stream(case.seed, &format!("node {id} {name}"));
     let mut rng = millpond::storage::lossy::SeededRng::new(seed("clock"));
-    let skew =
-        i64::try_from(rng.below(2 * knobs.skew_ms + 1)).unwrap_or(0) - i64::try_from(knobs.skew_ms).unwrap_or(0);
+    let skew = i64::try_from(rng.below(2 * knobs.skew_ms + 1)).unwrap_or(0) - i64::try_from(knobs.skew_ms).unwrap_or(0);
     let mut isolated = RestartPolicy { intensity: knobs.restart_intensity, ..RestartPolicy::ISOLATED };
     isolated.after_budget = GiveUp::DownThenRetry(Duration::from_millis(knobs.down_ms));
     NodeParts {
@@ -395,7 +405,11 @@ fn compaction_knobs(generated: Option<&CompactionKnobs>) -> NodeKnobs {
     let usual = NodeKnobs::default();
     generated.map_or(usual, |generated| NodeKnobs {
         head_idle: (Duration::from_millis(generated.rest_ms), generated.rest_bytes),
-        compaction: CompactionThresholds { first: generated.first_bytes, full: generated.full_bytes, segments: generated.segments },
+        compaction: CompactionThresholds {
+            first: generated.first_bytes,
+            full: generated.full_bytes,
+            segments: generated.segments,
+        },
         ..usual
     })
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::thread;
 
-use millpond_simulations::fuzz::{Fuzzer, THREAD, FuzzTarget, InputResult};
+use millpond_simulations::fuzz::{FuzzTarget, Fuzzer, InputResult, THREAD};
 
 /// Runs the first inputs of a target on a dedicated thread, and returns the results.
 fn run_inputs(target: FuzzTarget, inputs: u64) -> Vec<InputResult> {
@@ -30,7 +30,11 @@ fn assert_target_passes(target: FuzzTarget, inputs: u64, percent: usize, kinds: 
         *taken.entry(one.kind).or_default() += usize::from(one.accepted);
     }
     let total: usize = taken.values().sum();
-    assert!(total * 100 >= run_inputs.len() * percent, "only {total} of {} inputs were accepted: {taken:?}", run_inputs.len());
+    assert!(
+        total * 100 >= run_inputs.len() * percent,
+        "only {total} of {} inputs were accepted: {taken:?}",
+        run_inputs.len()
+    );
     let of_kinds = taken.values().filter(|count| **count > 0).count();
     assert!(of_kinds >= kinds, "only {of_kinds} kinds of input were accepted: {taken:?}");
 }

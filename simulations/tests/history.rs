@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use millpond::id::{NodeId, Offset, ShardId};
 use millpond::storage::lossy::SeededRng;
-use millpond_simulations::history::{Event, StoredRecord, History, AppendResult, SentRecord, check};
+use millpond_simulations::history::{AppendResult, Event, History, SentRecord, StoredRecord, check};
 use todc_utils::{Action, Specification, WGLChecker};
 
 const SHARD: ShardId = ShardId(0);
@@ -350,7 +350,8 @@ fn direct(small: &SmallHistory) -> Vec<String> {
             }
         }
     }
-    let held = (0..).zip(&small.content).map(|(offset, id)| StoredRecord { offset: Offset(offset), id: *id, digest: 0 });
+    let held =
+        (0..).zip(&small.content).map(|(offset, id)| StoredRecord { offset: Offset(offset), id: *id, digest: 0 });
     let held: Vec<StoredRecord> = held.collect();
     for node in NODES {
         history.final_content(node, SHARD, held.clone());

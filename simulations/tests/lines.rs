@@ -9,10 +9,10 @@ use bytes::Bytes;
 use millpond::block::l0::BatchEncoder;
 use millpond::block::l1::L1Block;
 use millpond::block::rows::{Projection, Rows};
-use millpond::id::{Index, IdempotencyKey, ShardId, Term};
+use millpond::id::{IdempotencyKey, Index, ShardId, Term};
 use millpond::label::Labels;
 use millpond::record::{Record, StreamRecords};
-use millpond::shard::{ShardApplyResult, Command, SealJob, Shard, ShardError, ShardOptions, SubBatch};
+use millpond::shard::{Command, SealJob, Shard, ShardApplyResult, ShardError, ShardOptions, SubBatch};
 use millpond::storage::disk::Disk;
 use millpond::storage::lossy::LossyDisk;
 use millpond::storage::segment::{Segment, SegmentWriter};
@@ -57,7 +57,14 @@ fn segments(disk: &dyn Disk, lines: &[Line]) -> Vec<Arc<Segment>> {
         };
         let streams: Vec<StreamRecords> = batch.iter().enumerate().map(|(at, line)| record(at, line)).collect();
         let batch = BatchEncoder::new().encode("t", &streams);
-        let sub = SubBatch { key: IdempotencyKey(number as u128), body: 0, part: 0, restored: false, streams_max: None, batch };
+        let sub = SubBatch {
+            key: IdempotencyKey(number as u128),
+            body: 0,
+            part: 0,
+            restored: false,
+            streams_max: None,
+            batch,
+        };
         apply(&mut shard, Command::encode_batch(&[sub]));
         if (number + 1) % BATCHES_PER_SEGMENT == 0 || (number + 1) * LINES_PER_BATCH >= lines.len() {
             let ShardApplyResult::Seal(job) = apply(&mut shard, Command::encode_seal(Index(0))) else {
@@ -73,7 +80,8 @@ fn segments(disk: &dyn Disk, lines: &[Line]) -> Vec<Arc<Segment>> {
 /// Asserts that the segments contain exactly `lines`, in offset order.
 fn assert_contents(segments: &[Arc<Segment>], lines: &[Line]) {
     let blocks = segments.iter().flat_map(|segment| (0..segment.blocks().len()).map(|block| segment.read(block)));
-    let read = |block: Bytes| L1Block::open(block).and_then(|block| block.rows(Projection::ALL)).expect("a block decodes");
+    let read =
+        |block: Bytes| L1Block::open(block).and_then(|block| block.rows(Projection::ALL)).expect("a block decodes");
     let rows: Vec<Rows> = blocks.map(|block| read(block.expect("the block is intact"))).collect();
     let mut found: Vec<(u64, &str, &str)> = Vec::new();
     for rows in &rows {

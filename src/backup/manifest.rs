@@ -195,7 +195,8 @@ pub(super) fn read_body<T: DeserializeOwned>(id: &str, bytes: &[u8]) -> Result<T
     }
     let mut lines = bytes.splitn(2, |byte| *byte == b'\n');
     let (header, body) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
-    let header: ManifestHeader = serde_json::from_slice(header).map_err(|_| damaged(id, "its first line is not a valid header"))?;
+    let header: ManifestHeader =
+        serde_json::from_slice(header).map_err(|_| damaged(id, "its first line is not a valid header"))?;
     if ![VERSION, VERSION_1].contains(&header.millpond_backup) {
         return Err(BackupError::Version { name: name(id), found: header.millpond_backup, known: VERSION });
     }
@@ -288,7 +289,8 @@ impl BackupManifest {
 /// that start in the same millisecond. Ids sort by time.
 #[must_use]
 pub fn backup_id(rfc3339: &str, random: u32) -> String {
-    let digits: String = rfc3339.chars().take(19).filter(|character| character.is_ascii_digit() || *character == 'T').collect();
+    let digits: String =
+        rfc3339.chars().take(19).filter(|character| character.is_ascii_digit() || *character == 'T').collect();
     let millis: u32 = rfc3339.get(20..23).and_then(|millis| millis.parse().ok()).unwrap_or(0);
     format!("{digits}Z-{millis:03x}{:05x}", random & 0xf_ffff)
 }

@@ -34,10 +34,10 @@ pub mod wire;
 
 pub use access::{AccessEntry, LimitsPlan, TokenEntry};
 pub use error::BackupError;
-pub use expire::{BackupCatalogue, RetiredManifest, ExpiryPlan, expire};
+pub use expire::{BackupCatalogue, ExpiryPlan, RetiredManifest, expire};
 pub use image::SegmentImage;
 pub use manifest::{
     BackupManifest, RetentionEntry, RuleEntry, SegmentEntry, ShardEntry, backup_id, is_backup_id, manifest_id,
 };
-pub use plan::{StoreContents, ListedObject, SegmentAction, unexpired_segments, plan};
+pub use plan::{ListedObject, SegmentAction, StoreContents, plan, unexpired_segments};
 pub use progress::RestoreProgress;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::replay::{self, Replay};
-use super::wire::{ScrubRequest, BackupPeerRequest, SealRequest, SealResponse};
+use super::wire::{BackupPeerRequest, ScrubRequest, SealRequest, SealResponse};
 use super::*;
 use crate::access::TenantLimits;
 use crate::block::l0::BatchEncoder;
@@ -155,7 +155,14 @@ fn records_in_the_last_backup_are_reused_even_if_a_new_leader_encoded_them_diffe
     let of_new_leader = SegmentMeta { hash: 22, bytes: 101, ..otherwise };
     let steps = plan(SHARD, &[same, of_new_leader, new], &StoreContents::new(Some(&last), files));
     let entry = |meta: &SegmentMeta| SegmentEntry::from(meta);
-    assert_eq!(steps, [SegmentAction::Reuse(entry(&same)), SegmentAction::Reuse(entry(&otherwise)), SegmentAction::Upload(entry(&new))]);
+    assert_eq!(
+        steps,
+        [
+            SegmentAction::Reuse(entry(&same)),
+            SegmentAction::Reuse(entry(&otherwise)),
+            SegmentAction::Upload(entry(&new))
+        ]
+    );
 }
 
 #[test]
@@ -199,7 +206,8 @@ struct BackupModel {
 impl StoreModel {
     fn begin(&mut self, segments: &[SegmentMeta]) {
         let age = |written: &Duration| self.now - *written;
-        let files = self.files.iter().map(|(name, written)| (name.clone(), ListedObject { bytes: 100, age: age(written) }));
+        let files =
+            self.files.iter().map(|(name, written)| (name.clone(), ListedObject { bytes: 100, age: age(written) }));
         let newest = self.live.iter().max_by_key(|manifest| manifest.id.clone());
         let steps = plan(SHARD, segments, &StoreContents::new(newest, files.collect()));
         self.running.push(BackupModel { began: self.now, steps, at: 0 });
@@ -231,8 +239,10 @@ impl StoreModel {
 
     /// Plans a cleanup from the current catalogue, to be applied later.
     fn plan_cleanup(&mut self, keep: usize) {
-        let dated =
-            |(manifest, retired): &(BackupManifest, Duration)| RetiredManifest { manifest: manifest.clone(), age: self.now - *retired };
+        let dated = |(manifest, retired): &(BackupManifest, Duration)| RetiredManifest {
+            manifest: manifest.clone(),
+            age: self.now - *retired,
+        };
         let catalogue = BackupCatalogue {
             live: self.live.clone(),
             retired: self.retired.iter().map(dated).collect(),

@@ -71,7 +71,13 @@ impl CompactionPolicy {
 
     /// Returns the oldest run of adjacent segments that are each smaller than `below` and together reach `size` or the limit on inputs.
     /// With `ends`, a run that can no longer grow also qualifies.
-    fn find_run<'s>(&self, segments: &'s [SegmentMeta], below: u64, size: u64, ends: bool) -> Option<&'s [SegmentMeta]> {
+    fn find_run<'s>(
+        &self,
+        segments: &'s [SegmentMeta],
+        below: u64,
+        size: u64,
+        ends: bool,
+    ) -> Option<&'s [SegmentMeta]> {
         let window = |segment: &SegmentMeta| segment.max_timestamp.div_euclid(self.window);
         let neighbours =
             |a: &SegmentMeta, b: &SegmentMeta| a.raw_bytes < below && b.raw_bytes < below && window(a) == window(b);

@@ -20,13 +20,13 @@ macro_rules! mutant {
 
 pub mod access;
 pub mod class;
+pub mod compaction;
 pub mod entry;
 pub mod id;
 pub mod label;
 pub mod limits;
 pub mod matcher;
 pub mod memory;
-pub mod compaction;
 #[cfg(debug_assertions)]
 pub mod mutant;
 pub mod record;

@@ -3,7 +3,7 @@
 //! This module only plans the limits. It does not track usage.
 
 use crate::limits::{
-    HEAD_MEMORY_DIVISOR, KEY_MEMORY_DIVISOR, QUERY_MEMORY_DIVISOR, REQUEST_MEMORY_DIVISOR, REQUEST_MEMORY_BYTES_MIN,
+    HEAD_MEMORY_DIVISOR, KEY_MEMORY_DIVISOR, QUERY_MEMORY_DIVISOR, REQUEST_MEMORY_BYTES_MIN, REQUEST_MEMORY_DIVISOR,
 };
 
 /// A node's memory limits, in bytes. The remainder is for the process itself: code, links, segment indexes and blocks that are being
@@ -26,7 +26,8 @@ impl MemoryPlan {
     pub fn new(memory_bytes: u64) -> Self {
         let requests = (memory_bytes / REQUEST_MEMORY_DIVISOR).max(REQUEST_MEMORY_BYTES_MIN);
         let rest = memory_bytes.saturating_sub(requests);
-        let (queries, heads, keys) = (rest / QUERY_MEMORY_DIVISOR, rest / HEAD_MEMORY_DIVISOR, rest / KEY_MEMORY_DIVISOR);
+        let (queries, heads, keys) =
+            (rest / QUERY_MEMORY_DIVISOR, rest / HEAD_MEMORY_DIVISOR, rest / KEY_MEMORY_DIVISOR);
         Self { requests, queries, heads, keys }
     }
 

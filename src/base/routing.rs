@@ -185,7 +185,12 @@ pub fn may_be_split(streams: &[StreamRecords], bytes_max: usize) -> bool {
 }
 
 /// Assigns each part a shard that depends only on the key and the part's number.
-fn distribute(parts: Vec<Vec<StreamRecords>>, key: IdempotencyKey, shards: u32, strategy: RoutingStrategy) -> Vec<RequestPart> {
+fn distribute(
+    parts: Vec<Vec<StreamRecords>>,
+    key: IdempotencyKey,
+    shards: u32,
+    strategy: RoutingStrategy,
+) -> Vec<RequestPart> {
     let bytes = key.0.to_le_bytes();
     let start = shard_for_hash(xxh3_64(&bytes), shards).0;
     let mut next = vec![0_u32; shards as usize];
@@ -272,7 +277,8 @@ mod tests {
 
     use super::*;
 
-    const STRATEGIES: [RoutingStrategy; 3] = [RoutingStrategy::Hash, RoutingStrategy::RoundRobin, RoutingStrategy::Random];
+    const STRATEGIES: [RoutingStrategy; 3] =
+        [RoutingStrategy::Hash, RoutingStrategy::RoundRobin, RoutingStrategy::Random];
 
     fn labels(number: usize) -> Labels {
         Labels::new([("app", number.to_string())])
@@ -300,14 +306,16 @@ mod tests {
     #[test]
     fn a_request_may_be_split_if_longer_levels_would_not_fit_in_one_part() {
         let sent = streams(&[vec![100; 10]]);
-        let parts = |bytes_max| split(sent.clone(), "fake", IdempotencyKey(1), 1, RoutingStrategy::Hash, bytes_max).len();
+        let parts =
+            |bytes_max| split(sent.clone(), "fake", IdempotencyKey(1), 1, RoutingStrategy::Hash, bytes_max).len();
         let least = (1..).find(|bytes_max| parts(*bytes_max) == 1).unwrap();
         assert!(may_be_split(&sent, least + 39) && !may_be_split(&sent, least + 40));
     }
 
     #[test]
     fn a_record_larger_than_the_part_size_gets_its_own_part() {
-        let parts = split(streams(&[vec![10, 5_000, 10, 10]]), "fake", IdempotencyKey(1), 1, RoutingStrategy::Hash, 1_000);
+        let parts =
+            split(streams(&[vec![10, 5_000, 10, 10]]), "fake", IdempotencyKey(1), 1, RoutingStrategy::Hash, 1_000);
         let lengths = |part: &RequestPart| part.streams.iter().map(|stream| stream.records.len()).sum::<usize>();
         assert_eq!(parts.iter().map(lengths).collect::<Vec<_>>(), [1, 1, 2]);
         assert_eq!(parts.iter().map(|part| part.part).collect::<Vec<_>>(), [0, 1, 2]);
@@ -359,8 +367,14 @@ mod tests {
 
     #[test]
     fn a_part_has_a_bounded_number_of_rows() {
-        let parts =
-            split(streams(&[vec![0; BATCH_ROWS_MAX * 2 + 1]]), "fake", IdempotencyKey(1), 1, RoutingStrategy::Hash, BATCH_RAW_BYTES_MAX);
+        let parts = split(
+            streams(&[vec![0; BATCH_ROWS_MAX * 2 + 1]]),
+            "fake",
+            IdempotencyKey(1),
+            1,
+            RoutingStrategy::Hash,
+            BATCH_RAW_BYTES_MAX,
+        );
         assert!(parts.len() >= 3);
     }
 
@@ -396,7 +410,14 @@ mod tests {
 
     #[test]
     fn round_robin_spreads_parts_evenly() {
-        let parts = split(streams(&[vec![100_000; 32]]), "fake", IdempotencyKey(7), 4, RoutingStrategy::RoundRobin, BATCH_RAW_BYTES_MAX);
+        let parts = split(
+            streams(&[vec![100_000; 32]]),
+            "fake",
+            IdempotencyKey(7),
+            4,
+            RoutingStrategy::RoundRobin,
+            BATCH_RAW_BYTES_MAX,
+        );
         let mut counts = [0; 4];
         for part in &parts {
             counts[part.shard.0 as usize] += 1;

@@ -1,7 +1,7 @@
 //! Parses and formats timestamps. This file handles RFC 3339, and `formats` handles all other formats. The module does not read a clock.
 
-mod parsed;
 mod formats;
+mod parsed;
 mod zone;
 
 use std::fmt::Display;
@@ -10,9 +10,9 @@ use jiff::Timestamp;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::Offset;
 
-pub use parsed::{DateEvidence, DateOrder, ParsedTime};
 pub use formats::MONTHS;
 pub use formats::{TimeContext, parse_epoch};
+pub use parsed::{DateEvidence, DateOrder, ParsedTime};
 pub use zone::Zone;
 
 const NANOS: i64 = 1_000_000_000;

@@ -9,7 +9,7 @@ use std::ops::Range;
 use millpond_base::limits::BLOCK_DECOMPRESSED_BYTES_MAX;
 use millpond_base::mutant;
 
-use super::fields::{FieldsReader, FieldSchema, malformed};
+use super::fields::{FieldSchema, FieldsReader, malformed};
 use super::value_counts::ValueCounts;
 use super::values::VariableValues;
 use super::{BlockError, get_or_try_init};
@@ -97,8 +97,13 @@ enum ClassifierCall {
 }
 
 impl<'a> SchemaClassifier<'a> {
-    fn new(fields: &'a FieldsReader, schema: &'a FieldSchema, classifier: &dyn FieldClassifier) -> Result<Self, BlockError> {
-        let message: Vec<usize> = (0..schema.names.len()).filter(|at| classifier.uses_field(fields.name(schema, *at))).collect();
+    fn new(
+        fields: &'a FieldsReader,
+        schema: &'a FieldSchema,
+        classifier: &dyn FieldClassifier,
+    ) -> Result<Self, BlockError> {
+        let message: Vec<usize> =
+            (0..schema.names.len()).filter(|at| classifier.uses_field(fields.name(schema, *at))).collect();
         let words = message.iter().map(|at| schema.encodings[*at].dictionary(&fields.values, schema.rows));
         let words: Option<Vec<_>> = words.collect::<Result<Vec<_>, _>>()?.into_iter().collect();
         let dictionaries = words.unwrap_or_default();
@@ -107,7 +112,15 @@ impl<'a> SchemaClassifier<'a> {
             .try_fold(1_usize, |all, (_, words)| all.checked_mul(*words).filter(|all| *all <= COMBINATIONS_MAX));
         let combinations = combinations.filter(|_| dictionaries.len() == message.len()).unwrap_or(0);
         let classes = vec![Cell::new(None); combinations];
-        Ok(Self { fields, schema, relevant_fields: message, dictionaries, classes, values: OnceCell::new(), written: Default::default() })
+        Ok(Self {
+            fields,
+            schema,
+            relevant_fields: message,
+            dictionaries,
+            classes,
+            values: OnceCell::new(),
+            written: Default::default(),
+        })
     }
 
     fn values(&self) -> Result<&[VariableValues<'a>], BlockError> {
@@ -161,7 +174,11 @@ impl<'a> SchemaClassifier<'a> {
     fn may_match(&self, stream: u32, classifier: &dyn FieldClassifier) -> Result<bool, BlockError> {
         for combination in 0..self.classes.len() {
             let is_costly = self.written[ClassifierCall::MayMatch as usize].get() > BLOCK_DECOMPRESSED_BYTES_MAX;
-            if is_costly || self.with_dictionary_values(ClassifierCall::MayMatch, combination, |fields| classifier.may_match(stream, fields))? {
+            if is_costly
+                || self.with_dictionary_values(ClassifierCall::MayMatch, combination, |fields| {
+                    classifier.may_match(stream, fields)
+                })?
+            {
                 return Ok(true);
             }
         }
@@ -179,7 +196,8 @@ impl<'a> SchemaClassifier<'a> {
         if let Some(known) = self.classes[combination].get() {
             return Ok(known);
         }
-        let class = self.with_dictionary_values(ClassifierCall::Class, combination, |fields| classifier.class(stream, fields))?;
+        let class =
+            self.with_dictionary_values(ClassifierCall::Class, combination, |fields| classifier.class(stream, fields))?;
         self.classes[combination].set(Some(class));
         Ok(class)
     }
@@ -290,9 +308,13 @@ pub(super) struct BlockClassifier<'a> {
 
 impl<'a> BlockClassifier<'a> {
     pub(super) fn new(fields: &'a FieldsReader, classifier: &dyn FieldClassifier) -> Result<Self, BlockError> {
-        let forms =
-            fields.schemas.iter().map(|form| SchemaClassifier::new(fields, form, classifier)).collect::<Result<Vec<_>, _>>()?;
-        let min_rows_to_precheck = ROWS_PER_CLASSIFIER_CALL * forms.iter().map(|form| form.classes.len().max(1)).sum::<usize>();
+        let forms = fields
+            .schemas
+            .iter()
+            .map(|form| SchemaClassifier::new(fields, form, classifier))
+            .collect::<Result<Vec<_>, _>>()?;
+        let min_rows_to_precheck =
+            ROWS_PER_CLASSIFIER_CALL * forms.iter().map(|form| form.classes.len().max(1)).sum::<usize>();
         Ok(Self { fields, forms, min_rows_to_precheck, last: None })
     }
 
@@ -411,7 +433,8 @@ impl<'a> BlockClassifier<'a> {
 
     /// Returns the block's precomputed value counts for the relevant fields, if it has them.
     fn value_counts(&self, runs: &[(u32, Range<u32>)]) -> Result<Option<ValueCounts>, BlockError> {
-        let message = |form: &SchemaClassifier<'_>| form.relevant_fields.first().copied().filter(|_| form.classes.len() > 1);
+        let message =
+            |form: &SchemaClassifier<'_>| form.relevant_fields.first().copied().filter(|_| form.classes.len() > 1);
         let message: Vec<Option<usize>> = self.forms.iter().map(message).collect();
         // With one schema and no relevant field, the run lengths already give the counts.
         if message == [None] { Ok(None) } else { self.fields.value_counts(runs, &message) }

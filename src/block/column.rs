@@ -37,9 +37,9 @@ use millpond_base::record::Stream;
 
 use super::BlockError;
 use super::fields::{FieldsEncoder, read_names};
-use super::frame::{Column, BlockContainer, BlockWriter, BlockHeader};
+use super::frame::{BlockContainer, BlockHeader, BlockWriter, Column};
 use super::minutes;
-use super::planes::{PlaneLayout, BytePlanes};
+use super::planes::{BytePlanes, PlaneLayout};
 use super::rows::RowMetadata;
 use super::text::{self, LineInput, TextEncoder};
 
@@ -84,7 +84,8 @@ impl HeaderBuilder {
         }
         let streams = u32::try_from(streams.len()).expect("no more streams than rows");
         let raw_bytes = raw;
-        let header = BlockHeader { kind, rows, streams, first_offset, last_offset, min_timestamp, max_timestamp, raw_bytes };
+        let header =
+            BlockHeader { kind, rows, streams, first_offset, last_offset, min_timestamp, max_timestamp, raw_bytes };
         (header, stream_bytes, run_bytes)
     }
 }

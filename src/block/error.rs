@@ -44,7 +44,9 @@ impl BlockError {
     pub fn class(&self) -> ErrorClass {
         match self {
             Self::Version { .. } | Self::Storage { .. } => ErrorClass::Fatal,
-            Self::Truncated { .. } | Self::NotABlock { .. } | Self::Checksum { .. } | Self::Malformed { .. } => ErrorClass::Retry,
+            Self::Truncated { .. } | Self::NotABlock { .. } | Self::Checksum { .. } | Self::Malformed { .. } => {
+                ErrorClass::Retry
+            }
         }
     }
 }

@@ -17,22 +17,31 @@
 use std::cell::OnceCell;
 use std::ops::Range;
 
-use millpond_base::limits::{BLOCK_FIELDS_MAX, BLOCK_DECOMPRESSED_BYTES_MAX};
+use millpond_base::limits::{BLOCK_DECOMPRESSED_BYTES_MAX, BLOCK_FIELDS_MAX};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::column::{ColumnReader, put};
-use super::frame::{Column, BlockContainer};
+use super::frame::{BlockContainer, Column};
 use super::grouping::{self, RowGrouping};
 use super::intern_table::InternTable;
-use super::selection::RowSelection;
 use super::rows::RowMetadata;
+use super::selection::RowSelection;
 use super::value_counts::{self, ValueCounts};
-use super::values::{self, EncodingCursor, FEW_VALUES, Interner, ValueEncoding, ValuesReader, ValuesEncoder, StringStorage, PackedValue, VariableValues};
+use super::values::{
+    self, EncodingCursor, FEW_VALUES, Interner, PackedValue, StringStorage, ValueEncoding, ValuesEncoder, ValuesReader,
+    VariableValues,
+};
 use super::{BlockError, get_or_try_init};
 
 /// The columns that hold field values.
 static VALUES: values::ValueColumns = values::ValueColumns {
-    of: [Column::FieldEncodings, Column::FieldNumbers, Column::FieldIncompressible, Column::FieldIndexes, Column::FieldHex],
+    of: [
+        Column::FieldEncodings,
+        Column::FieldNumbers,
+        Column::FieldIncompressible,
+        Column::FieldIndexes,
+        Column::FieldHex,
+    ],
     texts: StringStorage::Whole(Column::FieldLengths, Column::FieldTexts),
 };
 
@@ -66,7 +75,13 @@ struct EncodedFieldColumns {
 impl Default for EncodedFieldColumns {
     fn default() -> Self {
         let [names, schemas, row_schemas] = [const { Vec::new() }; 3];
-        Self { names, schemas, row_schemas, values: ValuesEncoder::new(&VALUES), value_counts: value_counts::ValueCountsEncoder::default() }
+        Self {
+            names,
+            schemas,
+            row_schemas,
+            values: ValuesEncoder::new(&VALUES),
+            value_counts: value_counts::ValueCountsEncoder::default(),
+        }
     }
 }
 
@@ -145,13 +160,28 @@ impl FieldsEncoder {
         }
         let EncodedFieldColumns { names, schemas, row_schemas, values, value_counts } = written;
         let mut columns = values.write();
-        columns.extend([(Column::Names, names.as_slice()), (Column::Schemas, schemas), (Column::SchemaOf, row_schemas)]);
+        columns.extend([
+            (Column::Names, names.as_slice()),
+            (Column::Schemas, schemas),
+            (Column::SchemaOf, row_schemas),
+        ]);
         columns.push((Column::ValueCounts, value_counts.bytes()));
         columns
     }
 
     pub(super) fn clear(&mut self) {
-        let Self { names, known_names, schemas, known_schemas, row_schemas: of, firsts, values, interner, row, written } = self;
+        let Self {
+            names,
+            known_names,
+            schemas,
+            known_schemas,
+            row_schemas: of,
+            firsts,
+            values,
+            interner,
+            row,
+            written,
+        } = self;
         names.clear();
         schemas.clear();
         [known_names, known_schemas].into_iter().for_each(|known| known.reset(0));
@@ -271,7 +301,11 @@ impl FieldsReader {
         selected_fields: &[Option<usize>],
     ) -> Result<Option<ValueCounts>, BlockError> {
         let bytes = self.block.column(Column::ValueCounts)?;
-        if bytes.is_empty() { Ok(None) } else { ValueCounts::read(&bytes, runs, &self.schemas, selected_fields).ok_or_else(malformed) }
+        if bytes.is_empty() {
+            Ok(None)
+        } else {
+            ValueCounts::read(&bytes, runs, &self.schemas, selected_fields).ok_or_else(malformed)
+        }
     }
 
     /// Decodes the metadata of the selected rows.

@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millpond_base::limits::{
-    BATCH_RAW_BYTES_MAX, BLOCK_FRAME_RAW_BYTES_MAX, BLOCK_FRONT_BYTES, BLOCK_DECOMPRESSED_BYTES_MAX, BLOCK_ROWS_MAX,
+    BATCH_RAW_BYTES_MAX, BLOCK_DECOMPRESSED_BYTES_MAX, BLOCK_FRAME_RAW_BYTES_MAX, BLOCK_FRONT_BYTES, BLOCK_ROWS_MAX,
 };
 use millpond_base::mutant;
 use zstd::zstd_safe::CParameter;
@@ -192,7 +192,14 @@ impl Column {
 
     /// Returns true if the column holds random-looking bytes that are not worth compressing.
     fn is_incompressible(self) -> bool {
-        matches!(self, Self::TimesIncompressible | Self::FieldIncompressible | Self::Incompressible | Self::TextIncompressible | Self::Ids)
+        matches!(
+            self,
+            Self::TimesIncompressible
+                | Self::FieldIncompressible
+                | Self::Incompressible
+                | Self::TextIncompressible
+                | Self::Ids
+        )
     }
 }
 
@@ -286,7 +293,9 @@ impl BlockContainer {
             return Err(cut(data));
         }
         let directory = source.read(HEADER_BYTES, data - HEADER_BYTES)?;
-        if crc32c::crc32c_append(crc32c::crc32c(&fixed[..HEADER_CHECKSUM_OFFSET]), &directory) != u32_at(&fixed, HEADER_CHECKSUM_OFFSET) {
+        if crc32c::crc32c_append(crc32c::crc32c(&fixed[..HEADER_CHECKSUM_OFFSET]), &directory)
+            != u32_at(&fixed, HEADER_CHECKSUM_OFFSET)
+        {
             return Err(BlockError::Checksum { part: "header" });
         }
         if fixed[4] != VERSION {
@@ -415,7 +424,8 @@ fn read_header(fixed: &[u8; HEADER_BYTES]) -> Result<BlockHeader, BlockError> {
         raw_bytes: u64_at(fixed, 48),
     };
     let malformed = |part| BlockError::Malformed { part };
-    if header.rows == 0 || header.rows as usize > BLOCK_ROWS_MAX || header.streams == 0 || header.streams > header.rows {
+    if header.rows == 0 || header.rows as usize > BLOCK_ROWS_MAX || header.streams == 0 || header.streams > header.rows
+    {
         return Err(malformed("rows and streams"));
     }
     if header.first_offset > header.last_offset || header.min_timestamp > header.max_timestamp {
@@ -488,7 +498,8 @@ pub(super) struct BlockWriter {
 impl BlockWriter {
     /// Creates a writer with a zstd compression level and minimum match length. A `min_match` of 0 uses the level's default.
     pub(super) fn new(compression_level: i32, min_match: u32) -> Self {
-        let mut context = zstd::bulk::Compressor::new(compression_level).expect("creating a zstd context only allocates memory");
+        let mut context =
+            zstd::bulk::Compressor::new(compression_level).expect("creating a zstd context only allocates memory");
         context.set_parameter(CParameter::MinMatch(min_match)).expect("the minimum match length is valid for zstd");
         Self { context, compress: true }
     }

@@ -85,7 +85,8 @@ impl IdMinimizers {
             word[..MINIMIZER_LEN].copy_from_slice(characters);
             hash(u64::from_le_bytes(word))
         });
-        let mut before = [(); ID_LEN_MIN - MINIMIZER_LEN].map(|()| hashes.next().expect("an ID has at least ten characters"));
+        let mut before =
+            [(); ID_LEN_MIN - MINIMIZER_LEN].map(|()| hashes.next().expect("an ID has at least ten characters"));
         let (mut end, mut last) = (self.0.len(), None);
         self.0.resize(end + hashes.len(), 0);
         for next in hashes {
@@ -216,7 +217,8 @@ mod tests {
         let id = |at: u64| format!("{:016x}", xxhash_rust::xxh3::xxh3_64(&at.to_le_bytes()) | 1 << 60);
         let filter = filter(&(0..10_000).map(id).collect::<Vec<_>>());
         assert!(filter.0.len() < 10_000 * 4);
-        let false_positives = (10_000..20_000).filter(|at| ids(&id(*at)).may_be_in(&filter, filter.0.len()).unwrap()).count();
+        let false_positives =
+            (10_000..20_000).filter(|at| ids(&id(*at)).may_be_in(&filter, filter.0.len()).unwrap()).count();
         assert!(false_positives < 100, "{false_positives} of 10,000");
     }
 

@@ -130,7 +130,9 @@ impl L0Batch {
     pub fn open(bytes: Bytes) -> Result<Self, BlockError> {
         let block = BlockContainer::open(bytes, KIND)?;
         let header = &block.header;
-        if header.rows as usize > BATCH_ROWS_MAX || header.first_offset != 0 || header.last_offset != u64::from(header.rows) - 1
+        if header.rows as usize > BATCH_ROWS_MAX
+            || header.first_offset != 0
+            || header.last_offset != u64::from(header.rows) - 1
         {
             return Err(BlockError::Malformed { part: "rows" });
         }

@@ -13,7 +13,7 @@ use super::digest::digest;
 use super::frame::{BlockBytes, BlockContainer, BlockWriter};
 use super::records::RecordReader;
 use super::rows::{Projection, Rows, Stream, Summary};
-use super::text::{TokenizedLines, LineInput, TemplatedText};
+use super::text::{LineInput, TemplatedText, TokenizedLines};
 
 const KIND: u8 = 1;
 /// The zstd level. On real logs sorted by stream, level 3 saves 4% over level 1.
@@ -177,7 +177,8 @@ impl L1Block {
     /// Computes the same value as [`Rows::digest`], hashing each line as it is reconstructed. Skips UTF-8 validation, which a matching
     /// digest makes redundant.
     pub fn digest(&self) -> Result<u128, BlockError> {
-        let (rows, text) = (self.rows(Projection { lines: false, metadata: true })?, TemplatedText::of_lines(&self.block)?);
+        let (rows, text) =
+            (self.rows(Projection { lines: false, metadata: true })?, TemplatedText::of_lines(&self.block)?);
         let (mut lines, mut bytes) = (text.all_lines()?, 0);
         let digest = digest(&rows, |row, out| {
             let start = out.len();

@@ -32,25 +32,25 @@ mod digest;
 mod error;
 mod fields;
 mod frame;
-pub mod ids;
 mod grouping;
+pub mod ids;
+mod intern_table;
 pub mod l0;
 pub mod l1;
 mod masks;
 pub mod minutes;
-mod intern_table;
-pub mod selection;
 mod planes;
 pub mod records;
 pub mod rows;
-mod value_counts;
+pub mod selection;
 mod text;
+mod value_counts;
 mod values;
 
 pub use classes::FieldClassifier;
 pub use error::BlockError;
 pub use frame::BlockBytes;
-pub use text::{TemplateGroup, LineClassifier, GroupVisitor, LinePredicate, CharClass, Needles, VariableSpan};
+pub use text::{CharClass, GroupVisitor, LineClassifier, LinePredicate, Needles, TemplateGroup, VariableSpan};
 
 use std::cell::OnceCell;
 

@@ -12,7 +12,7 @@
 
 use std::ops::Range;
 
-use super::column::{MIN_ROWS_PER_COUNT_BYTE, ColumnReader, put, zigzag};
+use super::column::{ColumnReader, MIN_ROWS_PER_COUNT_BYTE, put, zigzag};
 
 /// One minute in nanoseconds.
 pub const MINUTE: i64 = 60 * 1_000_000_000;

@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use memchr::memmem::Finder;
 
-use super::classes::{StreamClassCache, BlockClassifier, ClassRunBuilder, FieldClassifier};
+use super::classes::{BlockClassifier, ClassRunBuilder, FieldClassifier, StreamClassCache};
 use super::column;
 use super::fields::FieldsReader;
-use super::frame::{Column, BlockContainer};
+use super::frame::{BlockContainer, Column};
 use super::ids::{IdFilter, IdMinimizers};
 use super::minutes;
+use super::rows::{Projection, RowMetadata, Rows, Stream};
 use super::selection::RowSelection;
-use super::rows::{RowMetadata, Projection, Rows, Stream};
 use super::text::{LineClassifier, LinePredicate, TemplatedText, mark_pieces};
 use super::{BlockError, get_or_try_init};
 
@@ -139,7 +139,8 @@ impl RecordReader {
 
     fn metadata(&self) -> Result<&MetadataColumns, BlockError> {
         get_or_try_init(&self.metadata, || match self.base {
-            None => Ok(FieldsReader::open(&self.block)?.map_or(MetadataColumns::None, |fields| MetadataColumns::Schemas(Box::new(fields)))),
+            None => Ok(FieldsReader::open(&self.block)?
+                .map_or(MetadataColumns::None, |fields| MetadataColumns::Schemas(Box::new(fields)))),
             Some(_) => column::read_metadata(&self.block).map(MetadataColumns::Rows),
         })
     }
@@ -232,10 +233,13 @@ impl RecordReader {
                     }
                 }
             }
-            MetadataColumns::Schemas(fields) => BlockClassifier::new(fields, classifier)?.classify(self.by_stream(rows), classifier, each)?,
+            MetadataColumns::Schemas(fields) => {
+                BlockClassifier::new(fields, classifier)?.classify(self.by_stream(rows), classifier, each)?
+            }
             MetadataColumns::Rows(metadata) => {
                 let is_relevant: Vec<bool> = metadata.names.iter().map(|name| classifier.uses_field(name)).collect();
-                self.by_stream(rows).for_each(|(stream, run)| classify_run(metadata, &is_relevant, stream, run, classifier, each));
+                self.by_stream(rows)
+                    .for_each(|(stream, run)| classify_run(metadata, &is_relevant, stream, run, classifier, each));
             }
         }
         Ok(())
@@ -263,7 +267,9 @@ impl RecordReader {
             MetadataColumns::Schemas(fields) => {
                 BlockClassifier::new(fields, classifier)?.count(&self.runs, self.by_stream(rows), classifier, each)
             }
-            MetadataColumns::None | MetadataColumns::Rows(_) => self.classify(rows, classifier, &mut |run, class| each(class, run.len())),
+            MetadataColumns::None | MetadataColumns::Rows(_) => {
+                self.classify(rows, classifier, &mut |run, class| each(class, run.len()))
+            }
         }
     }
 
@@ -332,7 +338,9 @@ impl RecordReader {
             self.metadata()?;
             metadata = match self.metadata.take() {
                 Some(MetadataColumns::Rows(metadata)) => Some(metadata),
-                Some(MetadataColumns::Schemas(_) | MetadataColumns::None) | None => unreachable!("a batch stores metadata by row"),
+                Some(MetadataColumns::Schemas(_) | MetadataColumns::None) | None => {
+                    unreachable!("a batch stores metadata by row")
+                }
             };
         }
         let mut stream = Vec::with_capacity(self.len());

@@ -6,8 +6,8 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::l0::{self, L0Batch};
 use super::l1::{self, L1Block};
-use super::selection::RowSelection;
 use super::rows::{Projection, Rows, Stream};
+use super::selection::RowSelection;
 
 fn text() -> impl Strategy<Value = String> {
     prop_oneof![
@@ -243,7 +243,10 @@ fn header_with_an_excessive_raw_size_is_rejected() {
     assert_eq!(message(most).unwrap().summary(0).raw_bytes, most);
     let malformed = super::BlockError::Malformed { part: "raw bytes" };
     assert_eq!(message(most + 1).unwrap_err(), malformed);
-    assert_eq!(read_l0(super::frame::with_header_bytes(small_batch(), 48, &2_u64.to_le_bytes())).unwrap_err(), malformed);
+    assert_eq!(
+        read_l0(super::frame::with_header_bytes(small_batch(), 48, &2_u64.to_le_bytes())).unwrap_err(),
+        malformed
+    );
 }
 
 /// Returns an encodings column for one variable with a constant 1 MiB value.
@@ -394,7 +397,11 @@ fn counted(records: &super::records::RecordReader, begin: &'static str) -> std::
 fn low_cardinality_fields_are_counted_without_per_row_columns() {
     let record = |at: i64| {
         let compression_level = ("level".into(), ["info", "error"][(at * at % 3) as usize].into());
-        Record { timestamp: at, line: "x".into(), metadata: if at % 5 == 0 { Vec::new() } else { vec![compression_level] } }
+        Record {
+            timestamp: at,
+            line: "x".into(),
+            metadata: if at % 5 == 0 { Vec::new() } else { vec![compression_level] },
+        }
     };
     let stream = |a| StreamRecords { labels: Labels::new([("a", a)]), records: (0..400).map(record).collect() };
     let (sorted, block) = seal(flat(&["b", "c"].map(stream), 3));

@@ -12,7 +12,7 @@
 
 use std::ops::Range;
 
-use super::column::{MIN_ROWS_PER_COUNT_BYTE, ColumnReader, put};
+use super::column::{ColumnReader, MIN_ROWS_PER_COUNT_BYTE, put};
 use super::fields::FieldSchema;
 
 /// The dictionary sizes for which counts are stored.
@@ -132,12 +132,19 @@ fn read_rows(reader: &mut ColumnReader<'_>, rest: &mut [u32]) -> Option<Vec<u32>
 }
 
 impl SchemaValueCounts {
-    fn read(reader: &mut ColumnReader<'_>, rows: &[u32], form: &FieldSchema, selected: Option<usize>) -> Option<Option<Self>> {
+    fn read(
+        reader: &mut ColumnReader<'_>,
+        rows: &[u32],
+        form: &FieldSchema,
+        selected: Option<usize>,
+    ) -> Option<Option<Self>> {
         // Skip empty runs. Each iteration then consumes a byte, which bounds the decoding time by the input size.
         let used: Vec<u32> = rows.iter().copied().filter(|rows| *rows > 0).collect();
         let mut found = selected.is_none().then(|| (1, used.clone()));
         for (at, shape) in form.encodings.iter().enumerate().take_while(|_| !used.is_empty()) {
-            if let Some(dictionary_len) = shape.dictionary_len().filter(|dictionary_len| COUNTED_DICTIONARY_SIZES.contains(dictionary_len)) {
+            if let Some(dictionary_len) =
+                shape.dictionary_len().filter(|dictionary_len| COUNTED_DICTIONARY_SIZES.contains(dictionary_len))
+            {
                 let counts = read_counts(reader, &used, dictionary_len)?;
                 if selected == Some(at) {
                     found = Some((dictionary_len, counts));

@@ -3,12 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond_base::id::{ClusterId, Epoch, ClusterVersion, NodeId, ReplicaId, ShardId, DataDirId};
+use millpond_base::id::{ClusterId, ClusterVersion, DataDirId, Epoch, NodeId, ReplicaId, ShardId};
 use millpond_base::limits;
 use millpond_base::mutant;
-use millpond_placement::{MemberState, Move, MoveId, MoveReason, Placement, ReplicaIdAllocator, ReplicaLocation, ShardMap};
+use millpond_placement::{
+    MemberState, Move, MoveId, MoveReason, Placement, ReplicaIdAllocator, ReplicaLocation, ShardMap,
+};
 
-use super::{CommandOutcome, ClusterState, ClusterCommand, CommandError, FormationRecord, ClusterMember, cluster_id};
+use super::{ClusterCommand, ClusterMember, ClusterState, CommandError, CommandOutcome, FormationRecord, cluster_id};
 
 type Outcome = Result<CommandOutcome, CommandError>;
 
@@ -65,7 +67,12 @@ impl ClusterState {
         }
     }
 
-    fn form(&mut self, cluster: ClusterId, members: BTreeMap<NodeId, ClusterMember>, highest_replica: ReplicaId) -> Outcome {
+    fn form(
+        &mut self,
+        cluster: ClusterId,
+        members: BTreeMap<NodeId, ClusterMember>,
+        highest_replica: ReplicaId,
+    ) -> Outcome {
         if let Some(ours) = self.identity {
             let same = ours == cluster;
             return if same {
@@ -164,7 +171,8 @@ impl ClusterState {
         let id = MoveId(checked_increment(self.highest_move.0)?);
         let joining = add.map(|node| self.new_replica_location(shard, node)).transpose()?;
         let begun = Move { id, shard, add: joining, remove: leaving, why, confirmed: false, also: None };
-        self.replica_ids = ReplicaIdAllocator::after(self.replica_ids.highest().max(joining.map_or(ReplicaId(0), |s| s.replica)));
+        self.replica_ids =
+            ReplicaIdAllocator::after(self.replica_ids.highest().max(joining.map_or(ReplicaId(0), |s| s.replica)));
         self.highest_move = id;
         let replaced = self.moves.insert(shard, begun);
         assert!(replaced.is_none(), "move {id} overwrote another move of {shard}");
@@ -180,7 +188,8 @@ impl ClusterState {
                 return Err(CommandError::ReplicaExists { shard: placement.shard, node });
             }
         }
-        let onto = self.moves.values().filter(|active_move| active_move.add.is_some_and(|location| location.node == node));
+        let onto =
+            self.moves.values().filter(|active_move| active_move.add.is_some_and(|location| location.node == node));
         let moves = onto.count();
         if moves >= limits::MOVES_PER_NODE_MAX {
             return Err(CommandError::NodeBusy { node, moves });
@@ -339,7 +348,8 @@ impl ClusterState {
         }
         self.require_unused_data_dir(data_dir)?;
         let voters = self.groups().filter_map(|placement| placement.replicas.get(&node).copied());
-        let joining = self.moves.values().filter_map(|active_move| active_move.add).filter(|location| location.node == node);
+        let joining =
+            self.moves.values().filter_map(|active_move| active_move.add).filter(|location| location.node == node);
         let leaving: BTreeSet<ReplicaId> = voters.chain(joining.map(|location| location.replica)).collect();
         let lost = leaving.difference(&self.lost).count();
         let observer = ReplicaId(checked_increment(self.replica_ids.highest().0)?);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use millpond_base::access::{TenantLimits, Token, TokenHash};
 use millpond_base::class::ErrorClass;
-use millpond_base::id::{ClusterId, Epoch, ClusterVersion, NodeId, ReplicaId, ShardId, DataDirId};
+use millpond_base::id::{ClusterId, ClusterVersion, DataDirId, Epoch, NodeId, ReplicaId, ShardId};
 use millpond_base::limits;
 use millpond_placement::{MemberState, Move, MoveId, MoveReason, PlacementError, ShardMap};
 use serde::{Deserialize, Serialize};

@@ -22,7 +22,9 @@ impl fmt::Display for ClusterCommand {
             Self::UndrainNode { node } => write!(f, "stop draining node {node}"),
             Self::RemoveNode { node } => write!(f, "remove node {node}"),
             Self::ReplaceStore { node, .. } => write!(f, "replace the data directory of node {node}"),
-            Self::SetReplication { copies: replication_factor } => write!(f, "set the replication factor to {replication_factor}"),
+            Self::SetReplication { copies: replication_factor } => {
+                write!(f, "set the replication factor to {replication_factor}")
+            }
             Self::RaiseLevel { level: cluster_version } => write!(f, "raise the cluster version to {cluster_version}"),
             Self::CreateToken { token, .. } => describe_token(f, token),
             Self::RevokeToken { name } => write!(f, "revoke token {name}"),

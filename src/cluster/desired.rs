@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond_base::id::{NodeId, ReplicaId, ShardId, DataDirId};
+use millpond_base::id::{DataDirId, NodeId, ReplicaId, ShardId};
 use millpond_base::mutant;
 use millpond_placement::{MemberState, Move, Placement, ReplicaLocation, ShardMap};
 
-use super::{ClusterState, MembershipEntry, Membership};
+use super::{ClusterState, Membership, MembershipEntry};
 
 /// A replica that a node must run for a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +52,8 @@ impl ClusterState {
     pub fn shards_without_leaving(&self) -> ShardMap {
         let mut map = self.shards.clone();
         for placement in map.shards.iter_mut().filter(|placement| placement.replicas.len() > 1) {
-            let leaving: Vec<ReplicaLocation> = self.moves.get(&placement.shard).into_iter().flat_map(Move::leaving).collect();
+            let leaving: Vec<ReplicaLocation> =
+                self.moves.get(&placement.shard).into_iter().flat_map(Move::leaving).collect();
             placement.replicas.retain(|_, replica| leaving.iter().all(|location| location.replica != *replica));
         }
         map
@@ -72,21 +73,29 @@ impl ClusterState {
         }
         let is_intact = |replica: &ReplicaId| !self.lost.contains(replica);
         let mut assignments = BTreeMap::new();
-        assignments.extend(self.observers.get(&node).map(|replica| (ShardId::METADATA, ReplicaAssignment::Observer(*replica))));
+        assignments.extend(
+            self.observers.get(&node).map(|replica| (ShardId::METADATA, ReplicaAssignment::Observer(*replica))),
+        );
         for placement in self.groups() {
             let shard = placement.shard;
             if let Some(replica) = placement.replicas.get(&node).copied().filter(is_intact) {
                 let active_move = self.moves.get(&shard);
-                let leaves = active_move.into_iter().flat_map(Move::leaving).any(|location| location.replica == replica);
-                if mutant!(RemovedWhileJoint) && leaves && active_move.is_some_and(|active_move| active_move.confirmed) {
+                let leaves =
+                    active_move.into_iter().flat_map(Move::leaving).any(|location| location.replica == replica);
+                if mutant!(RemovedWhileJoint) && leaves && active_move.is_some_and(|active_move| active_move.confirmed)
+                {
                     continue;
                 }
-                assignments.insert(shard, if leaves { ReplicaAssignment::Leaving(replica) } else { ReplicaAssignment::Voter(replica) });
+                assignments.insert(
+                    shard,
+                    if leaves { ReplicaAssignment::Leaving(replica) } else { ReplicaAssignment::Voter(replica) },
+                );
             }
         }
         for active_move in self.moves.values() {
             let joining = active_move.add.filter(|location| location.node == node && is_intact(&location.replica));
-            assignments.extend(joining.map(|location| (active_move.shard, ReplicaAssignment::Joining(location.replica))));
+            assignments
+                .extend(joining.map(|location| (active_move.shard, ReplicaAssignment::Joining(location.replica))));
         }
         assignments
     }
@@ -97,7 +106,12 @@ impl ClusterState {
         let voters = self.placement(shard).into_iter().flat_map(|placement| &placement.replicas);
         let observers = self.observers.iter().filter(|_| shard == ShardId::METADATA);
         let mut homes: BTreeMap<_, _> = voters.chain(observers).map(|(node, replica)| (*replica, *node)).collect();
-        homes.extend(self.moves.get(&shard).and_then(|active_move| active_move.add).map(|location| (location.replica, location.node)));
+        homes.extend(
+            self.moves
+                .get(&shard)
+                .and_then(|active_move| active_move.add)
+                .map(|location| (location.replica, location.node)),
+        );
         homes.retain(|replica, _| !self.lost.contains(replica));
         homes
     }
@@ -112,7 +126,10 @@ impl ClusterState {
             None if shard == ShardId::METADATA => (self.metadata.clone(), self.observers.clone()),
             None => (placement.clone(), BTreeMap::new()),
         };
-        Some(DesiredMembers { voters: after.replicas.into_values().collect(), learners: learners.into_values().collect() })
+        Some(DesiredMembers {
+            voters: after.replicas.into_values().collect(),
+            learners: learners.into_values().collect(),
+        })
     }
 
     /// Returns the voters and observers of the metadata group after a move. A removed voter that is not lost becomes an observer, because

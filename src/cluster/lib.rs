@@ -11,31 +11,32 @@
 //! A command is encoded as MessagePack `[version, command]`, and a snapshot as `[version, state]`. Every release reads version 3; higher
 //! versions require a higher cluster version. The enclosing format checksums both.
 
-mod tokens;
 mod apply;
 mod command;
+mod describe;
 mod desired;
 mod formation;
-mod version;
 mod reconcile;
-mod describe;
+mod tokens;
+mod version;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use millpond_base::access::AccessState;
 use millpond_base::class::ErrorClass;
-use millpond_base::id::{ClusterId, Index, ClusterVersion, NodeId, ReplicaId, ShardId, DataDirId};
+use millpond_base::id::{ClusterId, ClusterVersion, DataDirId, Index, NodeId, ReplicaId, ShardId};
 use millpond_placement::{MemberState, Move, MoveId, Placement, ReplicaIdAllocator, ShardMap};
 use serde::{Deserialize, Serialize};
 
-pub use command::{CommandOutcome, ClusterCommand, CommandError};
-pub use desired::{ReplicaAssignment, DesiredMembers};
+pub use command::{ClusterCommand, CommandError, CommandOutcome};
+pub use desired::{DesiredMembers, ReplicaAssignment};
 pub use formation::{
-    Generations, ArrivalDecision, JoinRecord, Build, IncompatibleBuild, ClusterClaim, FormationDecision, MembershipEntry, SettingsFingerprint, FormationError, Formation,
-    FormationRecord, Hello, HelloError, NodeIdentity, AnnouncedGeneration, MetadataGroup, NotMember, Membership, FormationSettings, VersionRange, cluster_id,
+    AnnouncedGeneration, ArrivalDecision, Build, ClusterClaim, Formation, FormationDecision, FormationError,
+    FormationRecord, FormationSettings, Generations, Hello, HelloError, IncompatibleBuild, JoinRecord, Membership,
+    MembershipEntry, MetadataGroup, NodeIdentity, NotMember, SettingsFingerprint, VersionRange, cluster_id,
 };
-pub use version::UpgradeStatus;
 pub use reconcile::{GroupView, MembershipStep};
+pub use version::UpgradeStatus;
 
 /// The range of encoding versions that this build reads.
 const OLDEST: u8 = ClusterVersion::FIRST.encoding();

@@ -20,7 +20,7 @@ use millpond_base::entry::Members;
 use millpond_base::id::{NodeId, ReplicaId, ShardId};
 use millpond_placement::{Move, ReplicaLocation};
 
-use super::{ClusterState, ClusterCommand};
+use super::{ClusterCommand, ClusterState};
 
 /// The state of a Raft group as seen by its leader.
 #[derive(Clone, Copy, Debug)]
@@ -93,7 +93,9 @@ impl ClusterState {
         if let Some(id) = members.voters.iter().find(|id| self.is_retired(shard, **id)) {
             return group.replace(None, Some(*id));
         }
-        let Some(active_move) = active_move.filter(|active_move| active_move.confirmed) else { return MembershipStep::Idle };
+        let Some(active_move) = active_move.filter(|active_move| active_move.confirmed) else {
+            return MembershipStep::Idle;
+        };
         let dead = active_move.also.map(|location| location.replica).filter(|id| members.voters.contains(id));
         let first = group.replace(None, dead);
         if first != MembershipStep::Idle {
@@ -108,8 +110,11 @@ impl ClusterState {
     fn is_retired(&self, shard: ShardId, replica: ReplicaId) -> bool {
         let placed =
             self.placement(shard).is_some_and(|placement| placement.replicas.values().any(|id| *id == replica));
-        let joins =
-            self.moves().get(&shard).and_then(|active_move| active_move.add).is_some_and(|location| location.replica == replica);
+        let joins = self
+            .moves()
+            .get(&shard)
+            .and_then(|active_move| active_move.add)
+            .is_some_and(|location| location.replica == replica);
         let observes = shard == ShardId::METADATA && self.observers.values().any(|id| *id == replica);
         replica <= self.replica_ids().highest() && !placed && !joins && !observes
     }
@@ -139,20 +144,29 @@ impl ClusterState {
         if follows && has_quorum {
             return Some(ClusterCommand::ConfirmMove { id });
         }
-        let should_cancel = !target_accepts(active_move) || !has_quorum && self.blocking_dead_node(group, active_move, is_dead).is_some();
+        let should_cancel = !target_accepts(active_move)
+            || !has_quorum && self.blocking_dead_node(group, active_move, is_dead).is_some();
         should_cancel.then_some(ClusterCommand::CancelMove { id })
     }
 
     /// Returns the node of a dead replica whose removal would unblock a stalled removal.
-    fn blocking_dead_node(&self, group: GroupView<'_>, active_move: &Move, is_dead: impl Fn(ReplicaLocation) -> bool) -> Option<NodeId> {
+    fn blocking_dead_node(
+        &self,
+        group: GroupView<'_>,
+        active_move: &Move,
+        is_dead: impl Fn(ReplicaLocation) -> bool,
+    ) -> Option<NodeId> {
         let voters = &group.members.voters;
         let gone = active_move.remove.filter(|gone| voters.contains(&gone.replica))?;
         if active_move.add.is_some() || active_move.also.is_some() {
             return None;
         }
-        let placed = self.placement(group.shard)?.replicas.iter().map(|(&node, &replica)| ReplicaLocation { node, replica });
+        let placed =
+            self.placement(group.shard)?.replicas.iter().map(|(&node, &replica)| ReplicaLocation { node, replica });
         let mut others = placed.filter(|location| *location != gone && voters.contains(&location.replica));
-        let helps = |location: &ReplicaLocation| is_dead(*location) && group.has_quorum_after(None, &[gone.replica, location.replica]);
+        let helps = |location: &ReplicaLocation| {
+            is_dead(*location) && group.has_quorum_after(None, &[gone.replica, location.replica])
+        };
         others.find(helps).map(|location| location.node)
     }
 
@@ -199,7 +213,8 @@ mod tests {
         fn begin(&mut self, add: Option<u64>, remove: Option<u64>) {
             let expects = self.cluster.shards().epoch;
             let (add, remove) = (add.map(NodeId), remove.map(NodeId));
-            let command = ClusterCommand::BeginMove { shard: self.shard, add, remove, why: MoveReason::Requested, expects };
+            let command =
+                ClusterCommand::BeginMove { shard: self.shard, add, remove, why: MoveReason::Requested, expects };
             let applied = apply(&mut self.cluster, &command);
             assert!(matches!(applied, crate::CommandOutcome::MoveStarted { .. }), "{applied:?}");
         }
@@ -208,7 +223,11 @@ mod tests {
         fn run_round(&mut self) -> Option<String> {
             let cluster = self.cluster.clone();
             let (caught_up, target_accepts) = (self.caught_up(), self.target_accepts);
-            let next_command = cluster.advance_move(self.group(&caught_up), |_| target_accepts, |location| self.dead.contains(&location.replica));
+            let next_command = cluster.advance_move(
+                self.group(&caught_up),
+                |_| target_accepts,
+                |location| self.dead.contains(&location.replica),
+            );
             let step = self.act(&cluster);
             if let Some(command) = &next_command {
                 apply(&mut self.cluster, command);
@@ -251,7 +270,9 @@ mod tests {
         /// Returns the responsive followers. Learners are excluded if the target node does not accept the replica.
         fn caught_up(&self) -> BTreeSet<ReplicaId> {
             let follows = |id: &ReplicaId| {
-                *id != self.leader && self.is_responsive(*id) && (self.target_accepts || !self.members.learners.contains(id))
+                *id != self.leader
+                    && self.is_responsive(*id)
+                    && (self.target_accepts || !self.members.learners.contains(id))
             };
             self.members.all().into_iter().filter(follows).collect()
         }

@@ -90,7 +90,10 @@ fn invalid_initial_members_are_rejected() {
 fn invalid_initial_shard_maps_are_rejected() {
     let good = default_placed_cluster().shards().clone();
     let map = good.clone();
-    assert_eq!(expect_rejected(&mut ClusterState::default(), &ClusterCommand::PlaceShards { map }), CommandError::NotFormed);
+    assert_eq!(
+        expect_rejected(&mut ClusterState::default(), &ClusterCommand::PlaceShards { map }),
+        CommandError::NotFormed
+    );
     let mut formed = ClusterState::default();
     apply(&mut formed, &form(3));
     let spoiled = |spoil: &dyn Fn(&mut ShardMap)| {

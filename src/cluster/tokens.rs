@@ -5,7 +5,7 @@ use millpond_base::id::ClusterVersion;
 use millpond_base::limits;
 use millpond_base::mutant;
 
-use super::{CommandOutcome, ClusterState, ClusterCommand, CommandError};
+use super::{ClusterCommand, ClusterState, CommandError, CommandOutcome};
 
 type Outcome = Result<CommandOutcome, CommandError>;
 

@@ -38,7 +38,10 @@ impl ClusterState {
 
     /// Returns the initial version of a new cluster: the newest that all its nodes support. Returns `None` if a node has not reported its
     /// version.
-    pub fn initial_version(formed: &FormationRecord, known: &BTreeMap<NodeId, ClusterVersion>) -> Option<ClusterVersion> {
+    pub fn initial_version(
+        formed: &FormationRecord,
+        known: &BTreeMap<NodeId, ClusterVersion>,
+    ) -> Option<ClusterVersion> {
         let known = |node| known.get(node).copied();
         let least = formed.stores.keys().map(known).min()?;
         least.map(|cluster_version| cluster_version.min(ClusterVersion::NEWEST))
@@ -60,8 +63,8 @@ impl ClusterState {
 mod tests {
     use super::*;
     use crate::tests::{apply, placed_cluster};
-    use crate::{CommandOutcome, ClusterError, ClusterCommand};
-    use millpond_base::id::{Index, DataDirId};
+    use crate::{ClusterCommand, ClusterError, CommandOutcome};
+    use millpond_base::id::{DataDirId, Index};
 
     #[test]
     fn the_first_releases_encoding_is_used_until_the_cluster_version_is_raised() {
@@ -72,7 +75,10 @@ mod tests {
         assert_eq!(cluster.encode()[2], 0x9c);
         let raise = ClusterCommand::RaiseLevel { level: ClusterVersion::PARTIAL_BATCHES };
         assert_eq!(raise.encode()[..2], [0x92, 4]);
-        assert_eq!(apply(&mut cluster, &raise), CommandOutcome::VersionRaised { cluster_version: ClusterVersion::PARTIAL_BATCHES });
+        assert_eq!(
+            apply(&mut cluster, &raise),
+            CommandOutcome::VersionRaised { cluster_version: ClusterVersion::PARTIAL_BATCHES }
+        );
         assert_eq!(apply(&mut cluster, &raise), CommandOutcome::Nothing);
         assert_eq!(cluster.encode()[..3], [0x92, 4, 0x9d]);
         assert_eq!(ClusterState::decode(&cluster.encode()).unwrap(), cluster);
@@ -99,7 +105,10 @@ mod tests {
         let formed = FormationRecord::of((1..=2).map(|node| (NodeId(node), DataDirId(node.into()))).collect());
         let first = |second: Option<ClusterVersion>| {
             let known = [(NodeId(1), Some(ClusterVersion(7))), (NodeId(2), second)];
-            ClusterState::initial_version(&formed, &known.into_iter().filter_map(|(node, cluster_version)| Some((node, cluster_version?))).collect())
+            ClusterState::initial_version(
+                &formed,
+                &known.into_iter().filter_map(|(node, cluster_version)| Some((node, cluster_version?))).collect(),
+            )
         };
         assert_eq!(first(Some(ClusterVersion(9))), Some(ClusterVersion::NEWEST));
         assert_eq!((first(Some(ClusterVersion::FIRST)), first(None)), (Some(ClusterVersion::FIRST), None));

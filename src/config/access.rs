@@ -259,7 +259,8 @@ mod tests {
 
     #[test]
     fn claims_become_roles_tenants_and_a_selector() {
-        let ops = authenticate(serde_json::json!({"exp": 2_000, "groups": ["x", "ops"], "email": "a@b.example"})).unwrap();
+        let ops =
+            authenticate(serde_json::json!({"exp": 2_000, "groups": ["x", "ops"], "email": "a@b.example"})).unwrap();
         assert_eq!((&*ops.name, ops.grant.roles.len(), ops.grant.tenants.len()), ("a@b.example", 2, 0));
         let reader = serde_json::json!({"exp": 2_000, "scope": "openid logs", "org": ["acme", "a|b"], "sub": "7"});
         let reader = authenticate(reader).unwrap();
@@ -268,7 +269,8 @@ mod tests {
 
     #[test]
     fn a_claim_is_found_by_its_path_and_names_may_contain_dots() {
-        let shipper = authenticate(serde_json::json!({"exp": 2_000, "realm_access": {"roles": ["x", "shipper"]}})).unwrap();
+        let shipper =
+            authenticate(serde_json::json!({"exp": 2_000, "realm_access": {"roles": ["x", "shipper"]}})).unwrap();
         assert_eq!(shipper.grant.roles, [Role::Write].into());
         let access = serde_json::json!({"logs.example": {"roles": []}});
         let reader = serde_json::json!({"exp": 2_000, "resource_access": access, "https://example.com/org": "acme"});

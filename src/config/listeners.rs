@@ -148,7 +148,8 @@ mod tests {
 
     #[test]
     fn a_listener_accepts_a_time_zone_name_or_offset() {
-        let of = |zone| error_message("", &format!("protocol = 'syslog', address = '127.0.0.1:514', timezone = '{zone}'"));
+        let of =
+            |zone| error_message("", &format!("protocol = 'syslog', address = '127.0.0.1:514', timezone = '{zone}'"));
         assert_eq!(["Asia/Shanghai", "UTC", "-03:00"].map(of), ["", "", ""]);
         assert!(of("Mars/Olympus").contains("`timezone` must be"));
     }
@@ -161,7 +162,8 @@ mod tests {
         assert!(error_message("", tcp).contains("reachable from other hosts"));
         assert!(error_message(secured, udp).contains("UDP has no TLS"));
         assert!(
-            error_message("", "protocol = 'http', address = '0.0.0.0:4317', insecure = true").contains("does not accept")
+            error_message("", "protocol = 'http', address = '0.0.0.0:4317', insecure = true")
+                .contains("does not accept")
         );
         assert_eq!(error_message(secured, tcp) + &error_message(secured, &format!("{udp}, insecure = true")), "");
     }

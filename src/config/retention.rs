@@ -8,11 +8,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::{ByteSize, ConfigError, ConfigDuration, millis, check_range};
+use super::{ByteSize, ConfigDuration, ConfigError, check_range, millis};
 use crate::limits;
 use crate::matcher::Matcher;
-use crate::query::parser::parse_selector;
 use crate::query::filters::StreamPattern;
+use crate::query::parser::parse_selector;
 use crate::retention::{RetentionPolicy, RetentionRule};
 
 /// The raw `[retention]` table.

@@ -228,7 +228,10 @@ fn zones_and_rebalancing_are_configurable() {
     let config = resolve("id = 2", &cluster).unwrap();
     let zones: Vec<_> = config.cluster.nodes.iter().map(|node| node.zone.as_ref().map(Name::as_str)).collect();
     assert_eq!(zones, [None, Some("b"), None]);
-    assert_eq!((config.cluster.rehome_after, config.cluster.rebalance), (ConfigDuration(Duration::from_secs(5)), false));
+    assert_eq!(
+        (config.cluster.rehome_after, config.cluster.rebalance),
+        (ConfigDuration(Duration::from_secs(5)), false)
+    );
     let shown = config.to_toml();
     assert!(shown.contains("zone = \"b\"") && shown.contains("rehome_after = \"5s\""), "{shown}");
 }

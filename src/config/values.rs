@@ -209,12 +209,14 @@ impl TryFrom<String> for StoreUrl {
     fn try_from(text: String) -> Result<Self, String> {
         let plain = |b: u8| b.is_ascii_alphanumeric() || b"-_./".contains(&b);
         let has_parent_component = |path: &str| path.split('/').any(|part| part == "..");
-        let is_directory = |path: &str| path.starts_with('/') && !path.chars().any(char::is_control) && !has_parent_component(path);
+        let is_directory =
+            |path: &str| path.starts_with('/') && !path.chars().any(char::is_control) && !has_parent_component(path);
         let bucket = |rest: &str| {
             let name = rest.split('/').next().unwrap_or_default();
             !name.is_empty() && rest.bytes().all(plain) && !rest.contains("//") && !has_parent_component(rest)
         };
-        let known = text.strip_prefix("file://").is_some_and(is_directory) || text.strip_prefix("s3://").is_some_and(bucket);
+        let known =
+            text.strip_prefix("file://").is_some_and(is_directory) || text.strip_prefix("s3://").is_some_and(bucket);
         if known && text.len() <= BACKUP_URL_BYTES_MAX {
             return Ok(Self(text));
         }

@@ -208,8 +208,14 @@ mod tests {
 
     #[test]
     fn invalid_changes_are_rejected() {
-        assert_eq!(change(MembershipChange::AddLearner(ReplicaId(0))), Err(ProposalError::InvalidReplica { id: ReplicaId(0) }));
-        assert_eq!(change(MembershipChange::RemoveLearner(ReplicaId(2))), Err(ProposalError::InvalidReplica { id: ReplicaId(2) }));
+        assert_eq!(
+            change(MembershipChange::AddLearner(ReplicaId(0))),
+            Err(ProposalError::InvalidReplica { id: ReplicaId(0) })
+        );
+        assert_eq!(
+            change(MembershipChange::RemoveLearner(ReplicaId(2))),
+            Err(ProposalError::InvalidReplica { id: ReplicaId(2) })
+        );
         assert_eq!(swap(Some(9), Some(3)), Err(ProposalError::InvalidReplica { id: ReplicaId(9) }));
         assert_eq!(swap(Some(4), Some(4)), Err(ProposalError::InvalidReplica { id: ReplicaId(4) }));
         assert_eq!(swap(Some(4), Some(1)), Err(ProposalError::RemovesLeader));

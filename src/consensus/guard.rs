@@ -25,7 +25,7 @@
 //! same term are rejected.
 
 use super::changes;
-use super::message::{RaftMessage, MessageKind};
+use super::message::{MessageKind, RaftMessage};
 use crate::entry::Members;
 use crate::id::{Index, ReplicaId, Term};
 use crate::limits;
@@ -68,7 +68,10 @@ impl MessageValidator {
                 Err("the heartbeat commits beyond the end of the log")
             }
             MessageKind::AppendResponse
-                if self.is_leader && message.term == self.term && !message.reject && message.index > self.last_index =>
+                if self.is_leader
+                    && message.term == self.term
+                    && !message.reject
+                    && message.index > self.last_index =>
             {
                 Err("the response acknowledges entries that were never sent")
             }

@@ -20,8 +20,8 @@ mod changes;
 #[cfg(test)]
 mod golden;
 mod guard;
-mod raft_log;
 mod message;
+mod raft_log;
 mod reads;
 mod replica;
 #[cfg(test)]
@@ -36,7 +36,7 @@ use crate::class::ErrorClass;
 use crate::entry::{Entry, EntryKind, HardState, Members, Position};
 use crate::id::{Index, ReplicaId, ShardId, Term};
 
-pub use message::{RaftMessage, MessageKind};
+pub use message::{MessageKind, RaftMessage};
 pub use replica::{Knobs, PeerState, PeerStatus, Replica, ReplicaOptions, ReplicaStatus, hard_state_after_snapshot};
 
 /// An input to a replica.
@@ -285,9 +285,10 @@ impl ConsensusError {
     pub fn class(&self) -> ErrorClass {
         match self {
             Self::Undecodable { .. } | Self::InvalidMessage { .. } => ErrorClass::Refuse,
-            Self::InvalidRecoveredLog { .. } | Self::FetchMismatch { .. } | Self::InvalidOptions { .. } | Self::Start { .. } => {
-                ErrorClass::Fatal
-            }
+            Self::InvalidRecoveredLog { .. }
+            | Self::FetchMismatch { .. }
+            | Self::InvalidOptions { .. }
+            | Self::Start { .. } => ErrorClass::Fatal,
         }
     }
 }

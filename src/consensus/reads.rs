@@ -26,7 +26,13 @@ pub(super) struct ReadQueue {
 
 impl ReadQueue {
     pub(super) fn new(replica: ReplicaId, boot: BootId, incarnation: Incarnation) -> Self {
-        Self { owner: (replica, boot, incarnation), rounds: 0, current: Vec::new(), in_progress: false, queued: Vec::new() }
+        Self {
+            owner: (replica, boot, incarnation),
+            rounds: 0,
+            current: Vec::new(),
+            in_progress: false,
+            queued: Vec::new(),
+        }
     }
 
     pub(super) fn waiting(&self) -> usize {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::message::tests::any_message;
-use super::world::{SHARD, TestReplica, TestGroup, id, payload};
+use super::world::{SHARD, TestGroup, TestReplica, id, payload};
 use super::*;
 use crate::entry::RecoveredRaftLog;
 use crate::id::{BootId, Incarnation};
@@ -185,7 +185,13 @@ fn leadership_is_not_transferred_during_a_membership_change() {
     world.join(4);
     world.change(1, 1, MembershipChange::AddLearner(id(4)));
     world.tick(limits::HEARTBEAT_TICKS);
-    world.step(id(1), Event::MembershipChange { ticket: 2, change: MembershipChange::Replace { add: Some(id(4)), remove: Some(id(3)) } });
+    world.step(
+        id(1),
+        Event::MembershipChange {
+            ticket: 2,
+            change: MembershipChange::Replace { add: Some(id(4)), remove: Some(id(3)) },
+        },
+    );
     world.step(id(1), Event::Transfer { to: id(2) });
     world.run();
     assert_eq!((world.leader(), world.replica(1).term()), (1, Term(1)));
@@ -301,7 +307,9 @@ fn fetched_entries_that_do_not_match_the_log_are_a_fatal_error() {
     world.heal();
     world.test_replica(1).stuck = true;
     world.tick(limits::HEARTBEAT_TICKS);
-    let Some(Effect::Fetch { number, from, .. }) = world.test_replica(1).fetches.pop_front() else { panic!("no fetch") };
+    let Some(Effect::Fetch { number, from, .. }) = world.test_replica(1).fetches.pop_front() else {
+        panic!("no fetch")
+    };
     let wrong = Entry { index: from, term: Term(99), kind: EntryKind::Normal, payload: payload("entry") };
     let event = Event::Fetched { number, entries: vec![wrong] };
     let error = world.test_replica(1).replica.as_mut().unwrap().step(event, &mut Vec::new()).unwrap_err();

@@ -141,7 +141,13 @@ impl TestGroup {
         world
     }
 
-    pub(super) fn start(&mut self, at: ReplicaId, disk: RecoveredRaftLog, snapshot: (Index, Members), applied: Vec<CommittedEntry>) {
+    pub(super) fn start(
+        &mut self,
+        at: ReplicaId,
+        disk: RecoveredRaftLog,
+        snapshot: (Index, Members),
+        applied: Vec<CommittedEntry>,
+    ) {
         self.boots += 1;
         let options = ReplicaOptions {
             shard: SHARD,
@@ -269,7 +275,9 @@ impl TestGroup {
                     let first = self.configurations.entry(index).or_insert_with(|| members.clone());
                     assert_eq!(*first, members, "replica {at} has a different membership at index {index}");
                 }
-                Effect::SnapshotOffered { from, position, members } => test_replica.offered = Some((from, position, members)),
+                Effect::SnapshotOffered { from, position, members } => {
+                    test_replica.offered = Some((from, position, members))
+                }
                 Effect::Trimmed { position } => {
                     test_replica.disk.trimmed = position;
                     test_replica.disk.entries.retain(|entry| entry.index > position.index);
@@ -373,8 +381,11 @@ impl TestGroup {
     }
 
     fn ready_disk(&self) -> Option<ReplicaId> {
-        let ready =
-            |test_replica: &TestReplica| !test_replica.stuck && test_replica.replica.is_some() && !(test_replica.writes.is_empty() && test_replica.fetches.is_empty());
+        let ready = |test_replica: &TestReplica| {
+            !test_replica.stuck
+                && test_replica.replica.is_some()
+                && !(test_replica.writes.is_empty() && test_replica.fetches.is_empty())
+        };
         self.replicas.iter().find(|(_, test_replica)| ready(test_replica)).map(|(at, _)| *at)
     }
 

@@ -57,7 +57,7 @@ macro_rules! wire {
             fn try_from(found: u8) -> Result<Self, LinkError> {
                 match found {
                     $($code => Ok(Self::$variant),)+
-                    _ => Err(LinkError::Code { of: stringify!($name), found }),
+                    _ => Err(LinkError::UnknownCode { of: stringify!($name), found }),
                 }
             }
         }

@@ -70,7 +70,9 @@ impl LinkError {
             | Self::HeartbeatTooLarge { .. }
             | Self::InvalidCredit { .. }
             | Self::Version { .. } => ErrorClass::Refuse,
-            Self::Stale { .. } | Self::Duplicate { .. } | Self::MissingFragment { .. } | Self::NotAccepted => ErrorClass::Retry,
+            Self::Stale { .. } | Self::Duplicate { .. } | Self::MissingFragment { .. } | Self::NotAccepted => {
+                ErrorClass::Retry
+            }
         }
     }
 }

@@ -28,11 +28,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-pub use envelope::{Fault, FaultCode, FrameHeader, Heartbeat, FrameKind, LinkPriority, LinkIncarnation, Method, VERSION};
+pub use envelope::{
+    Fault, FaultCode, FrameHeader, FrameKind, Heartbeat, LinkIncarnation, LinkPriority, Method, VERSION,
+};
 pub use error::LinkError;
-pub use events::{CallFailure, LinkCounters, Effect, Event, LinkStatus, LinkState};
+pub use events::{CallFailure, Effect, Event, LinkCounters, LinkState, LinkStatus};
 use incoming::{Incoming, split_batch};
-use outgoing::{OutgoingFrame, CallMessage, Outgoing, RAFT_PREFIX_BYTES};
+use outgoing::{CallMessage, Outgoing, OutgoingFrame, RAFT_PREFIX_BYTES};
 
 use crate::id::{BootId, NodeId};
 use crate::limits::{
@@ -280,7 +282,9 @@ impl Link {
         match header.kind {
             FrameKind::Heartbeat => self.on_heartbeat(&header, &payload, effects)?,
             FrameKind::Grant => {}
-            FrameKind::Raft | FrameKind::Request | FrameKind::Answer | FrameKind::Fault => self.on_message(&header, payload, effects)?,
+            FrameKind::Raft | FrameKind::Request | FrameKind::Answer | FrameKind::Fault => {
+                self.on_message(&header, payload, effects)?
+            }
         }
         self.update_state(effects);
         if self.starved || header.kind == FrameKind::Request {
@@ -325,7 +329,12 @@ impl Link {
         Ok(())
     }
 
-    fn on_heartbeat(&mut self, header: &FrameHeader, payload: &Bytes, effects: &mut Vec<Effect>) -> Result<(), LinkError> {
+    fn on_heartbeat(
+        &mut self,
+        header: &FrameHeader,
+        payload: &Bytes,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), LinkError> {
         let heartbeat = Heartbeat::decode(payload)?;
         let now = self.now;
         let ours = header.heard == self.incarnation;
@@ -430,7 +439,8 @@ impl Link {
     }
 
     fn answer(&mut self, incarnation: LinkIncarnation, call: u64, outcome: Result<Bytes, Fault>) {
-        let known = self.peer.as_mut().is_some_and(|peer| peer.incarnation == incarnation && peer.serving.remove(&call));
+        let known =
+            self.peer.as_mut().is_some_and(|peer| peer.incarnation == incarnation && peer.serving.remove(&call));
         if !known || self.state != LinkState::Connected {
             return;
         }
@@ -462,7 +472,12 @@ impl Link {
         } else if body.len() > MESSAGE_BYTES_MAX {
             Some(CallFailure::TooLarge)
         } else if self.calls.len() >= CALLS_WAITING_MAX
-            || !self.outgoing.push_call_message(CallMessage { kind: FrameKind::Request, code: method.into(), call, body })
+            || !self.outgoing.push_call_message(CallMessage {
+                kind: FrameKind::Request,
+                code: method.into(),
+                call,
+                body,
+            })
         {
             Some(CallFailure::Overloaded)
         } else {
@@ -482,7 +497,12 @@ impl Link {
         }
     }
 
-    fn on_hello_validated(&mut self, incarnation: LinkIncarnation, verdict: Result<(), String>, effects: &mut Vec<Effect>) {
+    fn on_hello_validated(
+        &mut self,
+        incarnation: LinkIncarnation,
+        verdict: Result<(), String>,
+        effects: &mut Vec<Effect>,
+    ) {
         let Some(peer) = &mut self.peer else { return };
         if peer.incarnation != incarnation {
             return;
@@ -511,7 +531,9 @@ impl Link {
             (HelloVerdict::Refused(reason), _) => refused(true, reason),
             (_, HelloVerdict::Refused(reason)) => refused(false, reason),
             (HelloVerdict::Accepted, HelloVerdict::Accepted) => LinkState::Connected,
-            (HelloVerdict::Pending | HelloVerdict::Accepted, HelloVerdict::Pending | HelloVerdict::Accepted) => LinkState::Connecting,
+            (HelloVerdict::Pending | HelloVerdict::Accepted, HelloVerdict::Pending | HelloVerdict::Accepted) => {
+                LinkState::Connecting
+            }
         };
         self.set_state(state, effects);
     }
@@ -611,7 +633,17 @@ impl Link {
 /// Creates a frame that consumes no credit.
 fn control_frame(kind: FrameKind, payload: Bytes) -> OutgoingFrame {
     let length = u32::try_from(payload.len()).expect("a heartbeat is small");
-    OutgoingFrame { priority: LinkPriority::Control, kind, code: 0, call: 0, message: 0, fragment: 0, fragments: 1, length, payload }
+    OutgoingFrame {
+        priority: LinkPriority::Control,
+        kind,
+        code: 0,
+        call: 0,
+        message: 0,
+        fragment: 0,
+        fragments: 1,
+        length,
+        payload,
+    }
 }
 
 /// Truncates a rejection reason to `REFUSAL_BYTES_MAX`. Never returns an empty string, which would mean no rejection.

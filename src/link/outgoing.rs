@@ -12,7 +12,7 @@ use super::envelope::{FrameKind, LinkPriority, fragment_count};
 use super::error::LinkError;
 use crate::id::ShardId;
 use crate::limits::{
-    FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES, LINK_CONTROL_QUEUE_MAX, LINK_CALL_QUEUE_MAX, LINK_QUEUE_BYTES_MAX,
+    FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES, LINK_CALL_QUEUE_MAX, LINK_CONTROL_QUEUE_MAX, LINK_QUEUE_BYTES_MAX,
 };
 
 /// The size of the shard id and length that precede each Raft message in a batch.
@@ -112,7 +112,9 @@ impl Outgoing {
     pub(super) fn cancel_unsent(&mut self, call: u64) -> bool {
         let begun = usize::from(self.call_progress.is_some());
         let mut characters = self.call_messages.iter().enumerate().skip(begun);
-        let Some((at, _)) = characters.find(|(_, character)| character.kind == FrameKind::Request && character.call == call) else {
+        let Some((at, _)) =
+            characters.find(|(_, character)| character.kind == FrameKind::Request && character.call == call)
+        else {
             return false;
         };
         let character = self.call_messages.remove(at).expect("the index was just found");
@@ -219,7 +221,17 @@ impl Outgoing {
     fn whole_batch(&mut self, priority: LinkPriority, payload: Bytes) -> OutgoingFrame {
         let length = u32::try_from(payload.len()).expect("a batch fits in a frame");
         let message = self.next_message_number();
-        OutgoingFrame { priority, kind: FrameKind::Raft, code: 0, call: 0, message, fragment: 0, fragments: 1, length, payload }
+        OutgoingFrame {
+            priority,
+            kind: FrameKind::Raft,
+            code: 0,
+            call: 0,
+            message,
+            fragment: 0,
+            fragments: 1,
+            length,
+            payload,
+        }
     }
 
     /// Returns the next fragment of a Raft message that is larger than a frame.
@@ -272,7 +284,17 @@ impl Outgoing {
             self.bulk_bytes -= FRAME_OVERHEAD_BYTES + body.len();
         }
         let payload = if fragments == 1 { body } else { body.slice(from..through) };
-        Some(OutgoingFrame { priority: LinkPriority::Bulk, kind, code, call, message, fragment, fragments, length, payload })
+        Some(OutgoingFrame {
+            priority: LinkPriority::Bulk,
+            kind,
+            code,
+            call,
+            message,
+            fragment,
+            fragments,
+            length,
+            payload,
+        })
     }
 }
 

@@ -49,7 +49,15 @@ fn end(index: usize, incarnation: u64) -> TestEndpoint {
     let (node, peer) = (NodeId(index as u64 + 1), NodeId(2 - index as u64));
     let life = LinkIncarnation { boot: BootId(7), incarnation };
     let link = Link::new(node, peer, life, Bytes::from_static(b"hello"), LINK_CREDIT_BYTES);
-    TestEndpoint { link, events: vec![], restarts: 0, unresponsive_count: 0, delivered: BTreeMap::new(), outcomes: BTreeMap::new(), dropped: 0 }
+    TestEndpoint {
+        link,
+        events: vec![],
+        restarts: 0,
+        unresponsive_count: 0,
+        delivered: BTreeMap::new(),
+        outcomes: BTreeMap::new(),
+        dropped: 0,
+    }
 }
 
 impl LinkPair {

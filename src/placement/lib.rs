@@ -14,7 +14,7 @@ use millpond_base::id::{Epoch, NodeId, ReplicaId, ShardId};
 use millpond_base::limits;
 use serde::{Deserialize, Serialize};
 
-pub use moves::{MemberState, Move, MoveId, MoveReason, ReplicaLocation, ProposedMove};
+pub use moves::{MemberState, Move, MoveId, MoveReason, ProposedMove, ReplicaLocation};
 pub use plan::{DesiredState, NodeView, ObservedState, ShardView, plan_moves};
 
 /// The voting replicas of one shard.
@@ -53,7 +53,9 @@ pub enum PlacementError {
 impl PlacementError {
     pub fn class(&self) -> ErrorClass {
         match self {
-            Self::ShardCount { .. } | Self::OutOfOrder { .. } | Self::NoReplicas { .. } | Self::InvalidId { .. } => ErrorClass::Refuse,
+            Self::ShardCount { .. } | Self::OutOfOrder { .. } | Self::NoReplicas { .. } | Self::InvalidId { .. } => {
+                ErrorClass::Refuse
+            }
         }
     }
 }
@@ -191,7 +193,12 @@ impl ReplicaIdAllocator {
 ///
 /// # Panics
 /// Panics if there are no nodes, shards or replicas, or more than the limits allow. The configuration is validated beforehand.
-pub fn plan_initial(nodes: &BTreeSet<NodeId>, shards: u32, replication_factor: usize, ids: &mut ReplicaIdAllocator) -> ShardMap {
+pub fn plan_initial(
+    nodes: &BTreeSet<NodeId>,
+    shards: u32,
+    replication_factor: usize,
+    ids: &mut ReplicaIdAllocator,
+) -> ShardMap {
     assert!(!nodes.is_empty() && nodes.len() <= limits::NODES_MAX && !nodes.contains(&NodeId(0)));
     assert!((1..=limits::SHARDS_MAX).contains(&shards) && replication_factor > 0);
     let mut deal = nodes.iter().copied().cycle();

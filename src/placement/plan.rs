@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use millpond_base::id::{NodeId, ReplicaId, ShardId};
 use millpond_base::limits;
 
-use super::{MemberState, Move, MoveReason, Placement, ReplicaLocation, ShardMap, ProposedMove};
+use super::{MemberState, Move, MoveReason, Placement, ProposedMove, ReplicaLocation, ShardMap};
 
 /// A node as seen by the planner.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -176,7 +176,8 @@ pub(super) struct PlanBuilder<'a> {
 impl<'a> PlanBuilder<'a> {
     fn new(observed: &'a ObservedState<'a>, desired: &'a DesiredState) -> Self {
         let node = |(node, view): (&NodeId, &NodeView)| (*node, NodeLoad { bytes: view.bytes, ..NodeLoad::default() });
-        let mut plan = Self { observed, desired, load: observed.nodes.iter().map(node).collect(), proposed_moves: Vec::new() };
+        let mut plan =
+            Self { observed, desired, load: observed.nodes.iter().map(node).collect(), proposed_moves: Vec::new() };
         for placement in &observed.map.shards {
             for node in placement.replicas.keys() {
                 plan.load.entry(*node).or_default().replicas += 1;

@@ -33,7 +33,8 @@ impl PlanBuilder<'_> {
         self.observed.map.shards.iter().filter(move |placement| {
             placement.replicas.contains_key(&from)
                 && self.can_take(to, placement, Some(from))
-                && self.replicas_in_zone(to, placement, Some(from)) <= self.replicas_in_zone(from, placement, Some(from))
+                && self.replicas_in_zone(to, placement, Some(from))
+                    <= self.replicas_in_zone(from, placement, Some(from))
                 && self.is_movable(placement)
         })
     }

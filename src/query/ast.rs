@@ -8,7 +8,7 @@ mod text;
 use serde::{Deserialize, Serialize};
 
 pub use millpond_base::matcher::{MatchOp, Matcher};
-pub(super) use text::{STAGES, SizeLiteral, DurationLiteral};
+pub(super) use text::{DurationLiteral, STAGES, SizeLiteral};
 
 /// A LogQL query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -206,7 +206,10 @@ mod tests {
         assert_eq!((min_ignoring_nan(f64::NAN, 1.0), min_ignoring_nan(1.0, f64::NAN)), (1.0, 1.0));
         assert_eq!((max_ignoring_nan(f64::NAN, 1.0), max_ignoring_nan(1.0, f64::NAN)), (1.0, 1.0));
         assert!(min_ignoring_nan(f64::NAN, f64::NAN).is_nan() && max_ignoring_nan(f64::NAN, f64::NAN).is_nan());
-        assert_eq!((min_ignoring_nan(1.0, f64::NEG_INFINITY), max_ignoring_nan(-1.0, f64::INFINITY)), (f64::NEG_INFINITY, f64::INFINITY));
+        assert_eq!(
+            (min_ignoring_nan(1.0, f64::NEG_INFINITY), max_ignoring_nan(-1.0, f64::INFINITY)),
+            (f64::NEG_INFINITY, f64::INFINITY)
+        );
     }
 
     fn number() -> impl Strategy<Value = f64> {

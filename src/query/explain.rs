@@ -7,9 +7,9 @@ use std::time::Duration;
 use millpond_base::id::{NodeId, ShardId};
 use serde_json::{Map, Value, json};
 
+use super::partial::{PruningStats, ScanStats, ShardReadInfo, SkipCounts};
+use super::plan::{Query, ShardOperation, ShardRequest};
 use super::responses::QueryTimings;
-use super::partial::{SkipCounts, ShardReadInfo, ScanStats, PruningStats};
-use super::plan::{Query, ShardRequest, ShardOperation};
 
 /// The statistics of one partial result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,7 +99,9 @@ fn describe_request(request: &ShardRequest) -> (&'static str, String) {
         ShardOperation::Counts(query) => (if query.bytes { "bytes" } else { "counts" }, query.logs.to_string()),
         ShardOperation::Numbers(query) => ("numbers", query.logs.to_string()),
         ShardOperation::Streams(_) => ("streams", String::new()),
-        ShardOperation::Offsets(query) => ("offsets", query.logs.as_ref().map_or_else(String::new, ToString::to_string)),
+        ShardOperation::Offsets(query) => {
+            ("offsets", query.logs.as_ref().map_or_else(String::new, ToString::to_string))
+        }
         ShardOperation::Overview(_) => ("overview", String::new()),
     }
 }

@@ -3,18 +3,18 @@
 
 use memchr::memmem;
 use millpond_base::label::Labels;
-use millpond_base::limits::{REGEX_BYTES_MAX, REGEX_NEST_MAX, REGEX_LITERAL_BYTES_MAX, REGEX_LITERALS_MAX};
+use millpond_base::limits::{REGEX_BYTES_MAX, REGEX_LITERAL_BYTES_MAX, REGEX_LITERALS_MAX, REGEX_NEST_MAX};
 use millpond_base::mutant;
 use millpond_block::ids::IdMinimizers;
-use millpond_block::selection::RowSelection;
 use millpond_block::records::RecordReader;
+use millpond_block::selection::RowSelection;
 use millpond_block::{BlockError, LinePredicate, Needles};
 use regex_automata::meta::Regex;
 use regex_automata::util::syntax;
 use regex_syntax::hir::literal::{Extractor, Literal, Seq};
 use regex_syntax::hir::{Hir, HirKind, Look};
 
-use super::ast::{FilterOp, LineFilter, MatchOp, Matcher, FilterOperand as Wanted, Stage};
+use super::ast::{FilterOp, FilterOperand as Wanted, LineFilter, MatchOp, Matcher, Stage};
 use super::capture::PatternExpr;
 use super::error::{ParseCause, QueryError};
 use super::ip::IpRange;
@@ -81,7 +81,10 @@ fn simple_matcher(pattern: &str) -> Option<ValueMatcher> {
     let is_text = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_- /:,".contains(&byte));
     match pattern {
         ".+" => Some(ValueMatcher::NonEmpty),
-        _ => pattern.split('|').all(is_text).then(|| ValueMatcher::SubstringFilter(pattern.split('|').map(str::to_owned).collect())),
+        _ => pattern
+            .split('|')
+            .all(is_text)
+            .then(|| ValueMatcher::SubstringFilter(pattern.split('|').map(str::to_owned).collect())),
     }
 }
 
@@ -309,7 +312,11 @@ impl LinePredicate for LinePattern {
     fn context_bytes(&self) -> Option<usize> {
         let text = self.text.as_ref()?.needle().len();
         // Regex assertions look one byte beyond the match.
-        if let [LineMatcher::Regex(.., Some(longest))] = self.needles.as_slice() { Some(longest + 1 - text) } else { None }
+        if let [LineMatcher::Regex(.., Some(longest))] = self.needles.as_slice() {
+            Some(longest + 1 - text)
+        } else {
+            None
+        }
     }
 
     fn matches_line(&self, line: &[u8]) -> bool {

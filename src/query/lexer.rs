@@ -1,6 +1,6 @@
 //! The LogQL lexer, which splits a query into tokens with positions.
 
-use super::ast::{SizeLiteral, DurationLiteral};
+use super::ast::{DurationLiteral, SizeLiteral};
 use super::error::{ParseCause, QueryError};
 use super::time;
 

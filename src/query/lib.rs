@@ -3,30 +3,30 @@
 //!
 //! This module is independent of shard placement, clocks and networking.
 
-pub mod responses;
 pub mod ast;
 pub mod capture;
 pub mod error;
 pub mod evaluate;
 pub mod exact;
 pub mod explain;
+pub mod filters;
 pub mod ip;
 mod lexer;
 pub mod merge;
 pub mod overview;
 pub mod parser;
 pub mod partial;
-pub mod filters;
 pub mod pipeline;
 pub mod plan;
 pub mod quantity;
 pub mod range;
 mod re2;
+pub mod responses;
 pub mod scan;
+pub mod scheduler;
 pub mod template;
 pub mod tenant_label;
 pub mod time;
-pub mod scheduler;
 pub mod writer;
 
 pub use error::{ParseCause, QueryError};

@@ -13,12 +13,16 @@ use millpond_base::retention::HiddenRecords;
 
 use super::ast::{MatchOp, RangeExpr, RangeOp};
 use super::error::QueryError;
-use super::evaluate::{Series, MetricValue, MetricEvaluator};
-use super::explain::{QueryExplanation, PartialStats};
+use super::evaluate::{MetricEvaluator, MetricValue, Series};
+use super::explain::{PartialStats, QueryExplanation};
 use super::overview::{OverviewMerger, OverviewResult};
-use super::partial::{CountSeries, FoldSeries, PartialData, PartialRecords, ITEM_BYTES, Pairs, PartialResult, ScanStats, pairs_bytes};
-use super::plan::{Direction, LogQuery, MetricQuery, UnwrapQuery, EvalPoints, Query, ShardRequest, ShardOperation, leaves};
-use super::range::{Folds, FoldKind, RangeEvaluator};
+use super::partial::{
+    CountSeries, FoldSeries, ITEM_BYTES, Pairs, PartialData, PartialRecords, PartialResult, ScanStats, pairs_bytes,
+};
+use super::plan::{
+    Direction, EvalPoints, LogQuery, MetricQuery, Query, ShardOperation, ShardRequest, UnwrapQuery, leaves,
+};
+use super::range::{FoldKind, Folds, RangeEvaluator};
 
 /// A record in a query result.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -332,9 +336,11 @@ impl RangeAccumulator {
     fn new(request: &ShardRequest) -> Self {
         match &request.want {
             ShardOperation::Numbers(UnwrapQuery { keep, .. }) => Self::Folds(*keep, BTreeMap::new()),
-            ShardOperation::Counts(_) | ShardOperation::Records(_) | ShardOperation::Streams(_) | ShardOperation::Offsets(_) | ShardOperation::Overview(_) => {
-                Self::Counts(Counts::new())
-            }
+            ShardOperation::Counts(_)
+            | ShardOperation::Records(_)
+            | ShardOperation::Streams(_)
+            | ShardOperation::Offsets(_)
+            | ShardOperation::Overview(_) => Self::Counts(Counts::new()),
         }
     }
 
@@ -378,12 +384,12 @@ impl RangeAccumulator {
             return Ok(vec![Series { labels: equal_labels(range), points: windows.absent(present.into_iter()) }]);
         }
         let series: Box<dyn Iterator<Item = Series>> = match self {
-            Self::Counts(counts) => {
-                Box::new(counts.into_iter().map(|(labels, counts)| Series { labels, points: windows.evaluate_counts(counts) }))
-            }
-            Self::Folds(_, folds) => {
-                Box::new(folds.into_iter().map(|(labels, folds)| Series { labels, points: windows.evaluate_folds(folds) }))
-            }
+            Self::Counts(counts) => Box::new(
+                counts.into_iter().map(|(labels, counts)| Series { labels, points: windows.evaluate_counts(counts) }),
+            ),
+            Self::Folds(_, folds) => Box::new(
+                folds.into_iter().map(|(labels, folds)| Series { labels, points: windows.evaluate_folds(folds) }),
+            ),
         };
         let mut all = Vec::new();
         for series in series {
@@ -438,10 +444,10 @@ fn metric(query: &MetricQuery, ranges: Vec<RangeAccumulator>) -> Result<ResultDa
 #[cfg(test)]
 mod tests {
     use super::super::ast::Unwrap;
-    use super::super::partial::{ShardReadInfo, PruningStats};
+    use super::super::partial::{PruningStats, ShardReadInfo};
     use super::super::range::{Fold, Sample};
     use super::*;
-    use crate::ast::{UnwrapConversion, LogExpr, Matcher, MetricExpr};
+    use crate::ast::{LogExpr, Matcher, MetricExpr, UnwrapConversion};
 
     fn gather(op: RangeOp) -> ResultMerger {
         let unwrap = Unwrap { label: "n".into(), convert: UnwrapConversion::Number, filters: Vec::new() };

@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize};
 use super::ast::{AggregateOp, Expr, Grouping, LogExpr, Matcher, MetricExpr, RangeExpr, RangeOp, Stage, Unwrap};
 use super::error::QueryError;
 use super::lexer::TextPosition;
-use super::overview::{OverviewQuery, OverviewOperation};
+use super::overview::{OverviewOperation, OverviewQuery};
 use super::parser;
-use super::pipeline::{Pipeline, CompiledUnwrap};
+use super::pipeline::{CompiledUnwrap, Pipeline};
 use super::range::FoldKind;
 
 const VERSION: u8 = 3;
@@ -233,10 +233,12 @@ impl ShardRequest {
     pub fn decode(bytes: &[u8]) -> Result<Self, QueryError> {
         let request: Self = decode("request", bytes)?;
         let windows = match &request.want {
-            ShardOperation::Counts(CountQuery { window, points, .. }) | ShardOperation::Numbers(UnwrapQuery { window, points, .. }) => {
-                Some((window, points))
-            }
-            ShardOperation::Records(_) | ShardOperation::Streams(_) | ShardOperation::Offsets(_) | ShardOperation::Overview(_) => None,
+            ShardOperation::Counts(CountQuery { window, points, .. })
+            | ShardOperation::Numbers(UnwrapQuery { window, points, .. }) => Some((window, points)),
+            ShardOperation::Records(_)
+            | ShardOperation::Streams(_)
+            | ShardOperation::Offsets(_)
+            | ShardOperation::Overview(_) => None,
         };
         if windows.is_some_and(|(window, points)| *window <= 0 || !points.is_valid()) {
             let why = "window, step and points out of range".to_owned();
@@ -341,7 +343,8 @@ impl Query {
                 // Align points to multiples of the step, so that charts do not shift between refreshes.
                 let first = start.div_euclid(step).saturating_mul(step);
                 let count = (end.saturating_sub(first).cast_unsigned()).div_ceil(step.cast_unsigned()) + 1;
-                let points = EvalPoints { start: first, step, count: u32::try_from(count).expect("at most POINTS_MAX") };
+                let points =
+                    EvalPoints { start: first, step, count: u32::try_from(count).expect("at most POINTS_MAX") };
                 Self::metric(MetricQuery { expr, points, instant: false })
             }
         }
@@ -361,7 +364,11 @@ impl Query {
     fn metric(query: MetricQuery) -> Result<Self, QueryError> {
         let ranges = leaves(&query.expr);
         if ranges.len() > QUERY_RANGES_MAX {
-            return Err(invalid_parameter("query", format!("{} range expressions", ranges.len()), "fewer range expressions"));
+            return Err(invalid_parameter(
+                "query",
+                format!("{} range expressions", ranges.len()),
+                "fewer range expressions",
+            ));
         }
         for RangeLeaf { range, .. } in ranges {
             if query.points.earlier(range.offset).is_none() {
@@ -566,7 +573,11 @@ mod tests {
     fn only_a_directly_enclosing_sum_of_counts_is_pushed_down() {
         let grouping = |text: &str| match Query::instant(text, 0).unwrap().requests("t").remove(0).want {
             ShardOperation::Counts(count) => count.grouping,
-            ShardOperation::Numbers(_) | ShardOperation::Records(_) | ShardOperation::Streams(_) | ShardOperation::Offsets(_) | ShardOperation::Overview(_) => {
+            ShardOperation::Numbers(_)
+            | ShardOperation::Records(_)
+            | ShardOperation::Streams(_)
+            | ShardOperation::Offsets(_)
+            | ShardOperation::Overview(_) => {
                 panic!("expected a count request")
             }
         };
@@ -588,7 +599,11 @@ mod tests {
     fn unwrapped_values_are_aggregated_on_the_shards() {
         let of = |text: &str| match operation_of(text) {
             ShardOperation::Numbers(UnwrapQuery { keep, grouping, .. }) => (keep, grouping),
-            ShardOperation::Counts(_) | ShardOperation::Records(_) | ShardOperation::Streams(_) | ShardOperation::Offsets(_) | ShardOperation::Overview(_) => {
+            ShardOperation::Counts(_)
+            | ShardOperation::Records(_)
+            | ShardOperation::Streams(_)
+            | ShardOperation::Offsets(_)
+            | ShardOperation::Overview(_) => {
                 panic!("{text}")
             }
         };
@@ -612,8 +627,13 @@ mod tests {
     #[test]
     fn an_offset_shifts_the_points_of_the_shard_request() {
         let start = |text: &str| match operation_of(text) {
-            ShardOperation::Counts(CountQuery { points, .. }) | ShardOperation::Numbers(UnwrapQuery { points, .. }) => points.start,
-            ShardOperation::Records(_) | ShardOperation::Streams(_) | ShardOperation::Offsets(_) | ShardOperation::Overview(_) => panic!("{text}"),
+            ShardOperation::Counts(CountQuery { points, .. }) | ShardOperation::Numbers(UnwrapQuery { points, .. }) => {
+                points.start
+            }
+            ShardOperation::Records(_)
+            | ShardOperation::Streams(_)
+            | ShardOperation::Offsets(_)
+            | ShardOperation::Overview(_) => panic!("{text}"),
         };
         assert_eq!(start("rate({a=\"b\"}[1m] offset 30ns)"), 70);
         assert_eq!(start("rate({a=\"b\"}[1m] offset -30ns)"), 130);

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use slide::slide;
 
 use super::ast::RangeOp;
-use super::exact::{ExactMoments, ExactSum, min_ignoring_nan, max_ignoring_nan};
+use super::exact::{ExactMoments, ExactSum, max_ignoring_nan, min_ignoring_nan};
 use super::plan::EvalPoints;
 
 /// A conservative estimate of the memory per counter sample during sliding-window evaluation.

@@ -5,9 +5,9 @@ use std::time::Duration;
 use millpond_base::id::ShardId;
 use serde_json::{Value, json};
 
-use super::merge::{QueryResult, ResultRecord, ResultData};
+use super::merge::{QueryResult, ResultData, ResultRecord};
 use super::overview::OverviewResult;
-use super::writer::{ResponseItems, SampleJson, ResponseWriter, runs, text};
+use super::writer::{ResponseItems, ResponseWriter, SampleJson, runs, text};
 
 /// Where metadata and parsed labels appear in a response. Clients choose with the header `X-Loki-Response-Encoding-Flags:
 /// categorize-labels`.
@@ -120,11 +120,18 @@ impl QueryResult {
     }
 
     /// Returns the JSON before and after the `result_envelope` value. Keys are sorted, as in all JSON that Millpond writes.
-    fn result_envelope(&self, kind: &str, returned: usize, encoding: LabelEncoding, timings: QueryTimings) -> (String, String) {
+    fn result_envelope(
+        &self,
+        kind: &str,
+        returned: usize,
+        encoding: LabelEncoding,
+        timings: QueryTimings,
+    ) -> (String, String) {
         let categorized = encoding == LabelEncoding::Categorized && kind == "streams";
         let flags = if categorized { "\"encodingFlags\":[\"categorize-labels\"]," } else { "" };
         let explained = self.explanation.as_ref();
-        let explain = explained.map_or_else(String::new, |explained| format!("\"explain\":{},", explained.json(timings)));
+        let explain =
+            explained.map_or_else(String::new, |explained| format!("\"explain\":{},", explained.json(timings)));
         let (stats, end) = (stats(self, returned, timings), self.trailer());
         let after = format!(",\"resultType\":\"{kind}\",\"stats\":{stats}}}{end}");
         (format!("{{\"data\":{{{flags}{explain}\"result\":"), after)
@@ -213,7 +220,8 @@ mod tests {
     fn answer(data: ResultData) -> QueryResult {
         let prefix = ScanStats { records: 1, bytes: 20, chunks: 1, ..ScanStats::default() };
         let seen = ScanStats { head_records: 1, head_bytes: 20, head_chunks: 1, batches_matched: 2, ..prefix };
-        let mut all = ScanStats { records: 3, bytes: 80, chunks: 1, blocks_matched: 5, compressed: 9, ..ScanStats::default() };
+        let mut all =
+            ScanStats { records: 3, bytes: 80, chunks: 1, blocks_matched: 5, compressed: 9, ..ScanStats::default() };
         all.add(&seen);
         QueryResult { data, stats: all, parts: 2, missing: Vec::new(), explanation: None }
     }
@@ -254,7 +262,9 @@ mod tests {
         let points = EvalPoints { start: 1_500_000_000, step: 500_000_000, count: 2 };
         let labels = || Labels::new([("a", "b")]);
         let series = Series { labels: labels(), points: vec![(0, 1.0), (1, 0.1)] };
-        let json = parsed(&answer(ResultData::Matrix(points, vec![series])).to_json(LabelEncoding::Folded, QueryTimings::default()));
+        let json = parsed(
+            &answer(ResultData::Matrix(points, vec![series])).to_json(LabelEncoding::Folded, QueryTimings::default()),
+        );
         let expected = json!([{ "metric": { "a": "b" }, "values": [[1.5, "1"], [2, "0.1"]] }]);
         assert_eq!(json["data"]["result"], expected);
         let vector = answer(ResultData::Vector(3_000_000_000, vec![(labels(), f64::INFINITY)]));

@@ -111,7 +111,8 @@ impl PendingRequests {
     /// Returns the oldest request for each reason.
     fn first(&self) -> impl Iterator<Item = (SchedulerTicket, WaitReason)> {
         let first = |pending: &VecDeque<SchedulerTicket>, reason| pending.front().map(|ticket| (*ticket, reason));
-        let (admission, resume) = (first(&self.admission, WaitReason::Admission), first(&self.resume, WaitReason::Resume));
+        let (admission, resume) =
+            (first(&self.admission, WaitReason::Admission), first(&self.resume, WaitReason::Resume));
         [admission, resume, first(&self.start, WaitReason::Start)].into_iter().flatten()
     }
 
@@ -182,7 +183,15 @@ impl QueryScheduler {
     pub fn open(&mut self, kind: QueryOrigin) -> QueryId {
         let number = QueryId(self.next_id());
         let is_running = kind != QueryOrigin::Client;
-        let state = QueryState { kind, is_running, cpu_micros: 0, active: 0, held: 0, bytes_needed: 0, pending: PendingRequests::default() };
+        let state = QueryState {
+            kind,
+            is_running,
+            cpu_micros: 0,
+            active: 0,
+            held: 0,
+            bytes_needed: 0,
+            pending: PendingRequests::default(),
+        };
         self.queries.insert(number, state);
         number
     }
@@ -360,7 +369,8 @@ impl QueryScheduler {
     /// Picks the highest-priority request that can be granted.
     fn choose(&self) -> Option<(SchedulerTicket, WaitReason, QueryId)> {
         let share = self.share();
-        let may = |(number, state): &(&QueryId, &QueryState)| state.is_running && self.has_memory(share, **number, state);
+        let may =
+            |(number, state): &(&QueryId, &QueryState)| state.is_running && self.has_memory(share, **number, state);
         let all = self.queries.iter().filter(may).flat_map(|(number, state)| {
             state.pending.first().map(move |(ticket, reason)| (state.class(), ticket, reason, *number))
         });
@@ -417,10 +427,9 @@ impl QueryScheduler {
             return;
         }
         let share = self.share();
-        let lacks = self
-            .queries
-            .iter()
-            .filter(|(number, state)| state.is_running && state.kind != QueryOrigin::Tail && !self.has_memory(share, **number, state));
+        let lacks = self.queries.iter().filter(|(number, state)| {
+            state.is_running && state.kind != QueryOrigin::Tail && !self.has_memory(share, **number, state)
+        });
         let waiting = lacks.filter_map(|(number, state)| Some((state.pending.first().min()?.0, *number)));
         self.reserve_holder = waiting.min().map(|(_, number)| number);
     }
@@ -532,7 +541,11 @@ mod tests {
         scheduler.adjust_memory(other, 20 * MIB, 0);
         let first = try_start(&mut scheduler, large).unwrap();
         assert_eq!(try_start(&mut scheduler, other), None);
-        assert!(scheduler.is_blocked_on_memory(other) && scheduler.has_memory_waiters() && !scheduler.is_blocked_on_memory(large));
+        assert!(
+            scheduler.is_blocked_on_memory(other)
+                && scheduler.has_memory_waiters()
+                && !scheduler.is_blocked_on_memory(large)
+        );
         let small = scheduler.open(QueryOrigin::Client);
         scheduler.adjust_memory(small, MIB, 0);
         assert!(try_start(&mut scheduler, small).is_some());
@@ -586,7 +599,12 @@ mod tests {
     fn arb_queries() -> impl Strategy<Value = Vec<ReadWorkload>> {
         let bytes = prop_oneof![0..MIB, 0..4 * MIB, Just(4 * MIB)];
         let reads = (1_usize..9, 0_u64..12, bytes, prop_oneof![Just(1_u64), 1_u64..200]);
-        let reads = reads.prop_map(|(at_once, scheduler, bytes, millis)| ReadWorkload { at_once, slices: scheduler, bytes, millis });
+        let reads = reads.prop_map(|(at_once, scheduler, bytes, millis)| ReadWorkload {
+            at_once,
+            slices: scheduler,
+            bytes,
+            millis,
+        });
         prop::collection::vec(reads, 1..24)
     }
 

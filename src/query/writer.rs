@@ -11,12 +11,12 @@ use millpond_base::label::Labels;
 use serde::Serialize;
 use serde::ser::{SerializeStruct as _, Serializer};
 
-use super::responses::LabelEncoding;
 use super::evaluate::Series;
 use super::merge::{ResultRecord, record_bytes};
 use super::partial::ITEM_BYTES;
 use super::pipeline::visible_name;
 use super::plan::EvalPoints;
+use super::responses::LabelEncoding;
 
 /// Encodes a response chunk by chunk.
 #[derive(Debug)]
@@ -371,9 +371,9 @@ mod tests {
     use proptest::prelude::*;
     use serde_json::{Value, json};
 
-    use super::super::responses::QueryTimings;
     use super::super::merge::{QueryResult, ResultData};
     use super::super::partial::{Pairs, ScanStats};
+    use super::super::responses::QueryTimings;
     use super::*;
     use millpond_base::id::ShardId;
 

@@ -32,7 +32,7 @@
 //! An empty payload is a new leader's first entry, not a command.
 
 use bytes::Bytes;
-use millpond_base::id::{Index, IdempotencyKey, Offset};
+use millpond_base::id::{IdempotencyKey, Index, Offset};
 use millpond_base::limits::SUB_BATCHES_MAX;
 use millpond_block::l0;
 
@@ -298,8 +298,11 @@ fn decode_subs(kind: u8, payload: &Bytes) -> Option<Vec<SubBatch>> {
     for _ in 0..count {
         let header: &[u8; SUB_HEADER_BYTES] = payload.get(at..)?.first_chunk()?;
         let start = at + sub_header_bytes(kind);
-        let bound =
-            if kind == BATCH_WITH_LIMITS { u32::from_le_bytes(*payload.get(at + SUB_HEADER_BYTES..)?.first_chunk()?) } else { 0 };
+        let bound = if kind == BATCH_WITH_LIMITS {
+            u32::from_le_bytes(*payload.get(at + SUB_HEADER_BYTES..)?.first_chunk()?)
+        } else {
+            0
+        };
         let end = start.checked_add(u32::from_le_bytes(field(header, 28)) as usize)?;
         if end > payload.len() {
             return None;

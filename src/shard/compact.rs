@@ -9,11 +9,11 @@ use std::ops::Range;
 use bytes::Bytes;
 use millpond_base::entry::SegmentMeta;
 use millpond_base::id::ShardId;
-use millpond_block::l1::{TokenizedRows, BlockEncoder, L1Block};
+use millpond_block::l1::{BlockEncoder, L1Block, TokenizedRows};
 use millpond_block::rows::{Stream, Summary};
 
 use super::ShardError;
-use super::seal::{Digest, VerifiedDigest, SealedBlock, check_span, join_summaries, verify_block};
+use super::seal::{Digest, SealedBlock, VerifiedDigest, check_span, join_summaries, verify_block};
 
 /// The sort order within a segment: stream, timestamp, offset.
 type SortKey<'r> = (&'r Stream, i64, u64);
@@ -54,7 +54,8 @@ pub fn compact<E: From<ShardError>>(
     while let Some((at, run)) = next_run(&cursors) {
         let cursor = &mut cursors[at];
         // Reuse one label set for a stream across all inputs, because comparing it with itself is cheap.
-        let stream = last.take().filter(|last| last == cursor.sort_key().0).unwrap_or_else(|| cursor.sort_key().0.clone());
+        let stream =
+            last.take().filter(|last| last == cursor.sort_key().0).unwrap_or_else(|| cursor.sort_key().0.clone());
         for row in run.clone() {
             encoder.push_tokenized(&stream, &cursor.block, row);
             if encoder.is_full() {
@@ -96,7 +97,11 @@ struct Cursor {
 
 impl Cursor {
     /// Moves to `row`, or to the next block if this one is exhausted. Returns false at the end of the segment. Blocks are never empty.
-    fn advance_to<E>(&mut self, row: usize, open: &mut impl FnMut(usize, usize) -> Result<TokenizedRows, E>) -> Result<bool, E> {
+    fn advance_to<E>(
+        &mut self,
+        row: usize,
+        open: &mut impl FnMut(usize, usize) -> Result<TokenizedRows, E>,
+    ) -> Result<bool, E> {
         self.row = row;
         if self.row == self.block.rows().len() {
             let Some(block) = self.blocks.next() else { return Ok(false) };

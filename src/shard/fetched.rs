@@ -15,7 +15,8 @@ pub fn verify_fetched(
     blocks: Vec<Bytes>,
 ) -> Result<Vec<SealedBlock>, ShardError> {
     let (mut found, rows) = (Digest::default(), to.0 - from.0 + 1);
-    let blocks: Vec<_> = blocks.into_iter().map(|bytes| verify_block(shard, bytes, &mut found)).collect::<Result<_, _>>()?;
+    let blocks: Vec<_> =
+        blocks.into_iter().map(|bytes| verify_block(shard, bytes, &mut found)).collect::<Result<_, _>>()?;
     if found.rows == rows && (found.sum == digest || mutant!(FetchedOnlyCounted)) {
         let span = blocks.iter().map(|block| block.summary).reduce(join_summaries);
         check_span(shard, span, (from, to))?;

@@ -212,7 +212,8 @@ impl IdempotencyKeys {
 
     /// Returns the entry for an occupied slot.
     fn entry(&self, at: usize) -> KeyEntry {
-        let behind = (u64::from(self.table.slots[at] - 1) + SEQUENCE_MODULUS - self.evicted % SEQUENCE_MODULUS) % SEQUENCE_MODULUS;
+        let behind = (u64::from(self.table.slots[at] - 1) + SEQUENCE_MODULUS - self.evicted % SEQUENCE_MODULUS)
+            % SEQUENCE_MODULUS;
         let known = usize::try_from(behind).ok().and_then(|behind| self.list.get(behind));
         known.expect("every table slot refers to a list entry")
     }

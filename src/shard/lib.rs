@@ -5,12 +5,12 @@
 //! shard time, which the leader stamps into each entry and which never decreases. This module has no knowledge of Raft or disks.
 
 mod command;
+mod compact;
 mod error;
 mod fetched;
 mod head;
 mod keys;
 pub mod lifecycle;
-mod compact;
 mod seal;
 mod streams;
 
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use keys::{IdempotencyKeys, KeyEntry};
 use millpond_base::entry::{Position, ShardSnapshot};
-use millpond_base::id::{Index, IdempotencyKey, Offset, ShardId, Term};
+use millpond_base::id::{IdempotencyKey, Index, Offset, ShardId, Term};
 use millpond_base::limits;
 use millpond_base::mutant;
 use millpond_block::l0::L0Batch;
@@ -28,11 +28,11 @@ use serde::{Deserialize, Serialize};
 use streams::ActiveStreams;
 
 pub use command::{Command, SubBatch};
+pub use compact::compact;
 pub use error::ShardError;
 pub use fetched::verify_fetched;
-pub use head::{HeadBatch, HeadView, HeadSize};
-pub use compact::compact;
-pub use seal::{VerifiedDigest, SealJob, SealedBlock};
+pub use head::{HeadBatch, HeadSize, HeadView};
+pub use seal::{SealJob, SealedBlock, VerifiedDigest};
 
 /// Limits on a shard's state. They must be equal on all replicas, or the replicas diverge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -236,7 +236,9 @@ impl Shard {
         match command {
             Command::Batch { stamp, subs, allow_partial } => {
                 self.advance_time(stamp);
-                ShardApplyResult::Batch(subs.iter().map(|sub| self.apply_sub_batch(index, sub, allow_partial)).collect())
+                ShardApplyResult::Batch(
+                    subs.iter().map(|sub| self.apply_sub_batch(index, sub, allow_partial)).collect(),
+                )
             }
             Command::EvictKeys { stamp, keep } => {
                 self.advance_time(stamp);
@@ -280,7 +282,11 @@ impl Shard {
         let part = if mutant!(KeyWithoutPart) { 0 } else { sub.part };
         if let Some(known) = self.keys.get(sub.key, part) {
             let first = Offset(known.first & !PARTIAL_FLAG);
-            return if known.first & PARTIAL_FLAG == 0 { SubBatchOutcome::Known { first } } else { SubBatchOutcome::KnownInPart { first } };
+            return if known.first & PARTIAL_FLAG == 0 {
+                SubBatchOutcome::Known { first }
+            } else {
+                SubBatchOutcome::KnownInPart { first }
+            };
         }
         if sub.part > 0 && self.keys.get(sub.key, sub.part - 1).is_none() {
             return SubBatchOutcome::Gap;

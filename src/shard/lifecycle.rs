@@ -27,7 +27,7 @@ use millpond_base::entry::SegmentMeta;
 use millpond_base::id::{Index, Offset};
 use millpond_base::mutant;
 
-use millpond_base::{limits, compaction, retention};
+use millpond_base::{compaction, limits, retention};
 
 /// Settings that are fixed while a replica runs.
 #[derive(Clone, Debug)]
@@ -307,7 +307,8 @@ impl Lifecycle {
         let idle = uptime.saturating_sub(self.last_growth.1) >= self.options.idle_after;
         let large = progress.unsealed_bytes >= self.options.idle_bytes_min;
         let slow = !large && (idle || older_than(self.options.idle_after));
-        let compacts = || tick.is_multiple_of(limits::COMPACTION_TICKS) && self.due_compaction(&progress, context).is_some();
+        let compacts =
+            || tick.is_multiple_of(limits::COMPACTION_TICKS) && self.due_compaction(&progress, context).is_some();
         if older_than(self.options.head_age_max) || idle && large || slow && compacts() {
             self.request_seal(context, out);
         }
@@ -456,7 +457,12 @@ impl Lifecycle {
 
 impl ReplicaProgress {
     /// Returns the first offset to keep, if any segments have expired. `now` is in nanoseconds since the Unix epoch.
-    pub fn expired_below(&self, policy: &retention::RetentionPolicy, segments: &[SegmentStatus], now: i64) -> Option<Offset> {
+    pub fn expired_below(
+        &self,
+        policy: &retention::RetentionPolicy,
+        segments: &[SegmentStatus],
+        now: i64,
+    ) -> Option<Offset> {
         if !policy.drops() {
             return None;
         }

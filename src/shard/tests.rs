@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use millpond_base::class::ErrorClass;
 use millpond_base::entry::SegmentMeta;
-use millpond_base::id::{Index, IdempotencyKey, Offset, ShardId, Term};
+use millpond_base::id::{IdempotencyKey, Index, Offset, ShardId, Term};
 use millpond_base::label::Labels;
 use millpond_base::record::{Record, StreamRecords};
 use millpond_block::l0::BatchEncoder;
@@ -14,7 +14,10 @@ use millpond_block::rows::Projection;
 use proptest::prelude::*;
 
 use super::command::{Command, SubBatch};
-use super::{ShardApplyResult, SubBatchOutcome, VerifiedDigest, SealJob, SealedBlock, Shard, ShardError, ShardOptions, HeadSize, compact};
+use super::{
+    HeadSize, SealJob, SealedBlock, Shard, ShardApplyResult, ShardError, ShardOptions, SubBatchOutcome, VerifiedDigest,
+    compact,
+};
 
 const OPTIONS: ShardOptions = ShardOptions { keys: 6, key_ttl: 1_000, streams_per_tenant: 3, stream_ttl: 500 };
 
@@ -109,7 +112,10 @@ fn a_duplicate_part_is_skipped_and_returns_its_original_offset() {
     fixture.store(&[sub(1, 0, batch("a", &[5, 6])), sub(1, 1, batch("a", &[7]))]);
     let again =
         fixture.store(&[sub(1, 0, batch("a", &[5, 6])), sub(1, 1, batch("a", &[7])), sub(1, 2, batch("a", &[8]))]);
-    assert_eq!(again, [SubBatchOutcome::Known { first: Offset(0) }, SubBatchOutcome::Known { first: Offset(2) }, stored(3, 1)]);
+    assert_eq!(
+        again,
+        [SubBatchOutcome::Known { first: Offset(0) }, SubBatchOutcome::Known { first: Offset(2) }, stored(3, 1)]
+    );
 }
 
 #[test]
@@ -646,7 +652,9 @@ fn a_partial_batch_is_stored_without_the_streams_over_the_limit() {
         };
         verdicts[0].outcome
     };
-    let SubBatchOutcome::StoredInPart { first, rows, refused } = store_in_part() else { panic!("expected a partial store") };
+    let SubBatchOutcome::StoredInPart { first, rows, refused } = store_in_part() else {
+        panic!("expected a partial store")
+    };
     assert_eq!((first, rows, refused.streams, refused.rows), (Offset(2), 6, 2, 4));
     assert_eq!(refused.named[..3], [Some(2), Some(4), None], "only the first new stream is admitted");
     assert_eq!(store_in_part(), SubBatchOutcome::KnownInPart { first: Offset(2) });

@@ -1,16 +1,16 @@
 //! Storage: the disk abstraction and the files that Millpond keeps on it. This module does not interpret Raft entries, decide when to seal,
 //! or know which replica leads.
 
-pub mod quarantine;
-pub mod snapshot_transfer;
 pub mod disk;
 pub mod error;
 pub mod lossy;
+pub mod quarantine;
 mod redb_backend;
 pub mod registry;
 pub mod repair;
 pub mod segment;
 pub mod snapshot;
+pub mod snapshot_transfer;
 #[cfg(test)]
 mod tests;
 pub mod transfer;

@@ -275,7 +275,8 @@ impl LossyDisk {
             };
             new.names = named(&state.names);
             new.durable_names = named(&state.durable_names);
-            new.dir_changes = state.dir_changes.iter().filter(|dir_change| dir_change.path().contains(part)).cloned().collect();
+            new.dir_changes =
+                state.dir_changes.iter().filter(|dir_change| dir_change.path().contains(part)).cloned().collect();
             let kept: BTreeSet<u64> = new.names.values().chain(new.durable_names.values()).copied().collect();
             let contents = state.contents.iter().filter(|(id, _)| kept.contains(id));
             new.contents = contents.map(|(id, content)| (*id, content.clone())).collect();

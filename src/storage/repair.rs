@@ -18,10 +18,10 @@ use millpond_base::entry::{Position, SegmentMeta, ShardSnapshot, segments_within
 use millpond_base::id::{Index, Offset, ShardId};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::snapshot_transfer::{self, FileChecksum, PART_SUFFIX};
 use super::disk::{Disk, OpenMode, remove_if_exists};
 use super::segment::{Segment, SegmentError, shard_dir};
 use super::snapshot::{self, SnapshotError, failed};
+use super::snapshot_transfer::{self, FileChecksum, PART_SUFFIX};
 
 pub(super) const REPAIR_SUFFIX: &str = ".mend";
 
@@ -281,7 +281,9 @@ pub fn install_segments(
         return reject("the replacement has different records");
     }
     for copy in replacements {
-        if snapshot_transfer::checksum_file(disk, shard, &part(copy))? != Some(FileChecksum { bytes: copy.bytes, hash: copy.hash }) {
+        if snapshot_transfer::checksum_file(disk, shard, &part(copy))?
+            != Some(FileChecksum { bytes: copy.bytes, hash: copy.hash })
+        {
             return reject("the replacement does not match its manifest");
         }
     }

@@ -232,12 +232,15 @@ impl Segment {
         }
         let (at, index_len) = (u64::from_le_bytes(field(&footer, 0)), u64::from_le_bytes(field(&footer, 8)));
         let fits = at >= HEADER_BYTES as u64 && at.checked_add(index_len) == Some(len - FOOTER_BYTES as u64);
-        if !fits || index_len > SEGMENT_INDEX_BYTES_MAX as u64 || footer[48..52] != [0; 4] || &footer[52..] != MAGIC_END {
+        if !fits || index_len > SEGMENT_INDEX_BYTES_MAX as u64 || footer[48..52] != [0; 4] || &footer[52..] != MAGIC_END
+        {
             return Err(damaged("footer"));
         }
         let mut index = vec![0; usize::try_from(index_len).map_err(|_| damaged("footer"))?];
         file.read_at(at, &mut index).map_err(failed("read", &path))?;
-        if footer[FOOTER_CHECKSUM_AT..FOOTER_CHECKSUM_AT + 16] != index_sum(&header, &index, &footer[..FOOTER_CHECKSUM_AT]).to_le_bytes() {
+        if footer[FOOTER_CHECKSUM_AT..FOOTER_CHECKSUM_AT + 16]
+            != index_sum(&header, &index, &footer[..FOOTER_CHECKSUM_AT]).to_le_bytes()
+        {
             return Err(damaged("index"));
         }
         if header[8..12] != shard.0.to_le_bytes() || footer[16..FOOTER_CHECKSUM_AT] != meta.digest.to_le_bytes() {

@@ -350,7 +350,11 @@ impl SnapshotImage {
         }
     }
 
-    fn read_values(database: &Database, shard: ShardId, index: Index) -> Result<Result<Self, SnapshotFault>, redb::Error> {
+    fn read_values(
+        database: &Database,
+        shard: ShardId,
+        index: Index,
+    ) -> Result<Result<Self, SnapshotFault>, redb::Error> {
         let table = database.begin_read()?.open_table(VALUES)?;
         let value = |key: u64| -> Result<Result<Bytes, SnapshotFault>, redb::Error> {
             let stored = table.get(key)?;

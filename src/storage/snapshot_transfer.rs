@@ -241,7 +241,8 @@ pub fn install(disk: &dyn Disk, incoming: &ReceivedSnapshot) -> Result<InstallOu
     }
     disk.sync_dir(&dir).map_err(failed("sync", &dir))?;
     if !incoming.kept_segments.is_empty() {
-        let own: BTreeMap<String, &SegmentMeta> = incoming.kept_segments.iter().map(|meta| (meta.name(), meta)).collect();
+        let own: BTreeMap<String, &SegmentMeta> =
+            incoming.kept_segments.iter().map(|meta| (meta.name(), meta)).collect();
         for meta in &mut stored.snapshot.segments {
             if let Some(own) = own.get(&meta.name()) {
                 *meta = **own;
@@ -273,7 +274,8 @@ pub fn clear(disk: &dyn Disk, shard: ShardId) -> Result<bool, SnapshotError> {
 fn remove_part_files(disk: &dyn Disk, shard: ShardId) -> Result<(), SnapshotError> {
     let dir = shard_dir(shard);
     let repair_suffix = format!("{REPAIR_SUFFIX}{PART_SUFFIX}");
-    for name in names(disk, shard)?.iter().filter(|name| name.ends_with(PART_SUFFIX) && !name.ends_with(&repair_suffix)) {
+    for name in names(disk, shard)?.iter().filter(|name| name.ends_with(PART_SUFFIX) && !name.ends_with(&repair_suffix))
+    {
         let path = format!("{dir}/{name}");
         remove_if_exists(disk, &path).map_err(failed("remove", &path))?;
     }

@@ -18,11 +18,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use hyper::Method;
-use millpond_actors::testbed::local::{LocalCluster, LocalNode, LocalClusterSpec, wait_ready};
-use millpond_actors::testbed::observe::{self, ObserveError, ShardView, ReadSource};
+use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec, LocalNode, wait_ready};
+use millpond_actors::testbed::observe::{self, ObserveError, ReadSource, ShardView};
 use millpond_api::nodes::{ClusterReport, MemberReport, NodeReport};
 use millpond_api::tree::{ActorReport, TreeReport};
-use millpond_client::http::{HttpResponse, Client, Pusher, StreamBody, encode};
+use millpond_client::http::{Client, HttpResponse, Pusher, StreamBody, encode};
 use millpond_client::input::LineGenerator;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
@@ -90,7 +90,13 @@ impl TestCluster {
     /// Like [`Self::prepare_with`], but with a given number of shards.
     pub fn prepare_shards(nodes: u64, shards: u32, settings: &str, cluster_settings: &str) -> Self {
         let (settings, cluster_settings) = (settings.to_owned(), cluster_settings.to_owned());
-        let plan = LocalClusterSpec { nodes, shards, settings, cluster_settings, ..LocalClusterSpec::three(MILLPOND.into(), "".into()) };
+        let plan = LocalClusterSpec {
+            nodes,
+            shards,
+            settings,
+            cluster_settings,
+            ..LocalClusterSpec::three(MILLPOND.into(), "".into())
+        };
         Self::from_spec(plan)
     }
 
@@ -154,7 +160,13 @@ impl TestCluster {
         self.post_with(id, path, &[("content-type", content_type)], body).await
     }
 
-    pub async fn post_with(&self, id: u64, path: &str, headers: &[(&str, &str)], body: impl Into<Bytes>) -> HttpResponse {
+    pub async fn post_with(
+        &self,
+        id: u64,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: impl Into<Bytes>,
+    ) -> HttpResponse {
         let url = format!("{}{path}", self.url(id));
         self.client.request(Method::POST, &url, headers, body.into()).await.unwrap_or_else(|error| panic!("{error}"))
     }
@@ -211,7 +223,9 @@ impl TestCluster {
             let wrong: Vec<(u32, BTreeSet<u64>)> = shards
                 .iter()
                 .map(|view| (view.shard, replica_nodes(view)))
-                .filter(|(_, replica_nodes): &(u32, BTreeSet<u64>)| replica_nodes.len() != replication_factor || !replica_nodes.is_subset(on))
+                .filter(|(_, replica_nodes): &(u32, BTreeSet<u64>)| {
+                    replica_nodes.len() != replication_factor || !replica_nodes.is_subset(on)
+                })
                 .collect();
             let moves = self.members(via).await?.moves;
             let done = !shards.is_empty() && wrong.is_empty() && moves.is_empty();
@@ -258,7 +272,8 @@ impl TestCluster {
 
     /// Returns the lines that a shard's leader has. Retries, because an election may be in progress.
     pub async fn leader_lines(&self, id: u64, shard: u32) -> Vec<String> {
-        let read = || async { self.shard_lines(id, shard, ReadSource::Leader).await.map_err(|error| error.to_string()) };
+        let read =
+            || async { self.shard_lines(id, shard, ReadSource::Leader).await.map_err(|error| error.to_string()) };
         wait_until("the leader responds", WAIT_TIMEOUT, read).await
     }
 }
@@ -418,8 +433,11 @@ impl Producers {
     /// Starts producers that use `client` and continue after the records acknowledged in `before`.
     pub fn resume(cluster: &LocalCluster, load: Load, client: Client, before: &ProducerTotals) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let from =
-            |count: &u64| ProducerProgress { acknowledged: (*count).into(), sent: (*count).into(), ..ProducerProgress::default() };
+        let from = |count: &u64| ProducerProgress {
+            acknowledged: (*count).into(),
+            sent: (*count).into(),
+            ..ProducerProgress::default()
+        };
         let progress: Vec<Arc<ProducerProgress>> = before.acknowledged.iter().map(from).map(Arc::new).collect();
         let spawn = |(at, progress): (usize, &Arc<ProducerProgress>)| {
             let pusher = Pusher::new(client.clone(), cluster.urls(), at, RETRY_TIMEOUT);
@@ -517,7 +535,13 @@ struct ReplicaContents {
 }
 
 impl ReplicaContents {
-    async fn read_more(&mut self, client: &Client, url: &str, shard: u32, source: ReadSource) -> Result<(), ObserveError> {
+    async fn read_more(
+        &mut self,
+        client: &Client,
+        url: &str,
+        shard: u32,
+        source: ReadSource,
+    ) -> Result<(), ObserveError> {
         let from = self.next;
         observe::read_shard(client, url, shard, from, source, |record| {
             assert_eq!(record.offset, self.next, "shard {shard} at {url}: offsets must be contiguous");

@@ -28,7 +28,10 @@ fn build() -> Build {
 #[tokio::main]
 async fn main() -> anyhow::Result<ExitCode> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    ensure!(arguments.len() == 4 && arguments[..2] == ["serve", "--config"] && arguments[3] == "--die-with-parent", "{arguments:?}");
+    ensure!(
+        arguments.len() == 4 && arguments[..2] == ["serve", "--config"] && arguments[3] == "--die-with-parent",
+        "{arguments:?}"
+    );
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
     let config = settings::load(Some(Path::new(&arguments[2])), |_| {})?;
     telemetry::start(config.node.log_format).context("cannot start logging")?;

@@ -36,8 +36,15 @@ async fn a_udp_listener_at_the_same_address_keeps_its_port_and_the_node_warns() 
     let forward = ports.listener(Forward);
     world.cluster.set_settings(&format!("{forward}{}", forward.replace("forward", "syslog-udp"))).unwrap();
     world.start_all().await;
-    ports.send(&world.client, WireProtocol::Forward, 1, body(WireProtocol::Forward, &["fluent".to_owned()])).await.unwrap();
-    connected(&ports.address(Forward, 1)).await.send(&body(WireProtocol::Syslog, &["syslog".to_owned()])).await.unwrap();
+    ports
+        .send(&world.client, WireProtocol::Forward, 1, body(WireProtocol::Forward, &["fluent".to_owned()]))
+        .await
+        .unwrap();
+    connected(&ports.address(Forward, 1))
+        .await
+        .send(&body(WireProtocol::Syslog, &["syslog".to_owned()]))
+        .await
+        .unwrap();
     wait_until("both records are stored and the warning is logged", WAIT_TIMEOUT, || async {
         let (lines, log) = (world.leader_lines(1, 0).await, world.cluster.nodes[0].log_tail());
         let holds = lines == ["fluent", "syslog"] && log.contains("UDP heartbeats are not answered");

@@ -5,14 +5,14 @@ use std::io::Write as _;
 use std::process::Stdio;
 
 use millpond::config::ListenerProtocol::{Forward, Gelf, Http, JsonLines, Syslog};
-use millpond_actors::testbed::encoders::{WireProtocol, SampleRecord};
+use millpond_actors::testbed::encoders::{SampleRecord, WireProtocol};
 use millpond_actors::testbed::ports::{IngestAddresses, exchange};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
 use super::prepare_with_listeners;
-use crate::harness::{MILLPOND, WAIT_TIMEOUT, TestCluster, now, wait_until};
+use crate::harness::{MILLPOND, TestCluster, WAIT_TIMEOUT, now, wait_until};
 
 /// 2026-12-21T20:00:00Z.
 const EVENT_TIME: i64 = 1_797_883_200 * SECOND;
@@ -72,7 +72,9 @@ async fn post(world: &TestCluster, path: &str, content_type: &str, body: String)
 }
 
 async fn forward(ports: &IngestAddresses, tag: &str, record: &Value) {
-    exchange(&ports.address(Forward, 1), &rmp_serde::to_vec(&(tag, EVENT_TIME / SECOND, record)).unwrap()).await.unwrap();
+    exchange(&ports.address(Forward, 1), &rmp_serde::to_vec(&(tag, EVENT_TIME / SECOND, record)).unwrap())
+        .await
+        .unwrap();
 }
 
 /// The text, the input fields, the expected level, and the expected fields if they differ from the input.
@@ -104,7 +106,12 @@ const EVENTS: [Event; 20] = [
 
 fn sample(at: usize) -> SampleRecord<'static> {
     let (text, fields, ..) = EVENTS[at];
-    SampleRecord { time: EVENT_TIME + at as i64 * 1_001_000, service: ["shop", "cart"][at / 10], text, fields: fields.to_vec() }
+    SampleRecord {
+        time: EVENT_TIME + at as i64 * 1_001_000,
+        service: ["shop", "cart"][at / 10],
+        text,
+        fields: fields.to_vec(),
+    }
 }
 
 /// Returns the events as a logger's JSON lines.
@@ -124,7 +131,11 @@ async fn twenty_events_are_the_same_through_every_protocol_and_through_send() {
         let ((_, fields, level, shown), SampleRecord { time, service, text, .. }) = (EVENTS[at], sample(at));
         let names = if shown.is_empty() { fields } else { shown }.iter().copied();
         let names = names.chain([("service_name", service), ("detected_level", level)]);
-        QueriedRecord { time, text: text.to_owned(), names: names.map(|(name, value)| (name.into(), value.into())).collect() }
+        QueriedRecord {
+            time,
+            text: text.to_owned(),
+            names: names.map(|(name, value)| (name.into(), value.into())).collect(),
+        }
     };
     let check = |protocol_name: &str, mut found: Vec<QueriedRecord>, own: &[&str]| {
         found.iter_mut().for_each(|record| record.names.retain(|name, _| !own.contains(&name.as_str())));

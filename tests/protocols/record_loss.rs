@@ -4,12 +4,12 @@ use std::io::Write as _;
 
 use millpond::config::ListenerProtocol::Http;
 use millpond::limits::REQUEST_BYTES_MAX;
-use millpond_actors::testbed::encoders::{WireProtocol, SampleRecord};
+use millpond_actors::testbed::encoders::{SampleRecord, WireProtocol};
 use millpond_actors::testbed::ports::exchange;
 use serde_json::{Value, json};
 
 use super::{Forward, Syslog, prepare_with_listeners};
-use crate::harness::{MILLPOND, WAIT_TIMEOUT, TestCluster, metric, now, wait_until};
+use crate::harness::{MILLPOND, TestCluster, WAIT_TIMEOUT, metric, now, wait_until};
 
 async fn count(world: &TestCluster, selector: &str) -> u64 {
     let query =
@@ -116,7 +116,8 @@ async fn a_stream_over_the_limit_blocks_no_other_record_and_a_fluent_retry_adds_
     let limit =
         async |streams| world.run(&["tenant", "set", "fake", "--streams", streams, "--node", &world.url(1)]).await;
     limit("1").await;
-    let (address, chunk) = (ports.address(Forward, 1), WireProtocol::Forward.encode(&samples(&["a", "b", "a"], "fluent")));
+    let (address, chunk) =
+        (ports.address(Forward, 1), WireProtocol::Forward.encode(&samples(&["a", "b", "a"], "fluent")));
     for _ in 0..3 {
         assert!(exchange(&address, &chunk).await.unwrap().is_empty());
     }

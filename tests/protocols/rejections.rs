@@ -4,13 +4,13 @@
 use bytes::Bytes;
 use hyper::Method;
 use millpond::limits::LINE_BYTES_MAX;
-use millpond_actors::testbed::encoders::{WireProtocol, SampleRecord};
+use millpond_actors::testbed::encoders::{SampleRecord, WireProtocol};
 use millpond_actors::testbed::ports::{IngestAddresses, exchange};
 use serde_json::{Value, json};
 use tokio::net::UdpSocket;
 
 use super::{Forward, Gelf, GelfUdp, ListenerProtocol, Syslog, SyslogUdp, prepare_with_listeners};
-use crate::harness::{WAIT_TIMEOUT, TestCluster, metric, now, wait_until};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, metric, now, wait_until};
 
 const HOUR: i64 = 3_600_000_000_000;
 
@@ -66,8 +66,11 @@ async fn fails(world: &TestCluster, ports: &IngestAddresses, sender: Sender, sam
         Sender::Http(wire_protocol) => {
             let (path, media) = wire_protocol.route().unwrap();
             let url = world.url(1) + path;
-            let answer =
-                world.client.request(Method::POST, &url, &[("content-type", media)], encoded(wire_protocol)).await.unwrap();
+            let answer = world
+                .client
+                .request(Method::POST, &url, &[("content-type", media)], encoded(wire_protocol))
+                .await
+                .unwrap();
             if wire_protocol == WireProtocol::Journald {
                 // The journal uploader checks only the status code.
                 return !answer.status.is_success();
@@ -81,7 +84,8 @@ async fn fails(world: &TestCluster, ports: &IngestAddresses, sender: Sender, sam
             exchange(&ports.address(Forward, 1), &encoded(WireProtocol::Forward)).await.unwrap().is_empty()
         }
         Sender::Port(port) => {
-            let body: Bytes = encoded(if matches!(port, Syslog | SyslogUdp) { WireProtocol::Syslog } else { WireProtocol::Gelf });
+            let body: Bytes =
+                encoded(if matches!(port, Syslog | SyslogUdp) { WireProtocol::Syslog } else { WireProtocol::Gelf });
             if port.is_udp() {
                 UdpSocket::bind("127.0.0.1:0").await.unwrap().send_to(&body, ports.address(port, 1)).await.unwrap();
             } else {
@@ -99,7 +103,12 @@ async fn fails(world: &TestCluster, ports: &IngestAddresses, sender: Sender, sam
 
 async fn refused_record_count(world: &TestCluster) -> u64 {
     let status: Value = serde_json::from_slice(&world.get(1, "/api/v1/status").await.body).unwrap();
-    status["refused"].as_array().unwrap().iter().map(|refused_record_count| refused_record_count["records"].as_u64().unwrap()).sum()
+    status["refused"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|refused_record_count| refused_record_count["records"].as_u64().unwrap())
+        .sum()
 }
 
 /// Returns the first stored record of a service at or after offset `from`.
@@ -124,7 +133,10 @@ fn check_repair(record: &Value, reason: LimitViolation, case: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn on_every_protocol_a_record_over_a_limit_is_stored_or_reported() {
     let ports = [Syslog, SyslogUdp, Gelf, GelfUdp, Forward];
-    let http = WireProtocol::all().iter().filter(|wire_protocol| wire_protocol.route().is_some()).map(|wire_protocol| Sender::Http(*wire_protocol));
+    let http = WireProtocol::all()
+        .iter()
+        .filter(|wire_protocol| wire_protocol.route().is_some())
+        .map(|wire_protocol| Sender::Http(*wire_protocol));
     let senders: Vec<Sender> = http.chain(ports.map(Sender::Port)).chain([Sender::Records, Sender::Send]).collect();
     let (mut world, ports) = prepare_with_listeners(1, "", &ports);
     world.start_all().await;
@@ -145,10 +157,15 @@ async fn on_every_protocol_a_record_over_a_limit_is_stored_or_reported() {
         }
         for (number, sender) in senders.iter().copied().enumerate() {
             let is_impossible = match reason {
-                LimitViolation::LongLine | LimitViolation::LargeField => matches!(sender, Sender::Port(port) if port.is_udp()),
+                LimitViolation::LongLine | LimitViolation::LargeField => {
+                    matches!(sender, Sender::Port(port) if port.is_udp())
+                }
                 // The journal format does not allow such long names.
                 LimitViolation::LongFieldName => sender == Sender::Http(WireProtocol::Journald),
-                LimitViolation::ClockAhead | LimitViolation::ManyFields | LimitViolation::TooOld | LimitViolation::TooManyStreams => false,
+                LimitViolation::ClockAhead
+                | LimitViolation::ManyFields
+                | LimitViolation::TooOld
+                | LimitViolation::TooManyStreams => false,
             };
             if is_impossible {
                 continue;
@@ -164,7 +181,9 @@ async fn on_every_protocol_a_record_over_a_limit_is_stored_or_reported() {
                         names.iter().map(|name| (name.as_str(), "1")).chain([("last", "the-end")]).collect();
                     sample.text = "text";
                 }
-                LimitViolation::LongFieldName => (sample.text, sample.fields) = ("text", vec![(long_name.as_str(), "the-end")]),
+                LimitViolation::LongFieldName => {
+                    (sample.text, sample.fields) = ("text", vec![(long_name.as_str(), "the-end")])
+                }
                 LimitViolation::TooOld => sample.time -= 48 * HOUR,
                 LimitViolation::TooManyStreams => {}
             }

@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use flate2::Compression;
 use flate2::write::{DeflateEncoder, GzEncoder, ZlibEncoder};
-use millpond_actors::testbed::encoders::{WireProtocol, SampleRecord};
+use millpond_actors::testbed::encoders::{SampleRecord, WireProtocol};
 use serde_json::json;
 
 use super::prepare_with_listeners;
@@ -92,7 +92,9 @@ async fn send(world: &TestCluster, path: &str, body: BodyFormat, (encoding, comp
             let length = u32::try_from(message.len()).unwrap().to_be_bytes();
             ("application/grpc", "grpc-encoding", [&[u8::from(encoding != "identity")][..], &length, &message].concat())
         }
-        BodyFormat::Protocol(wire_protocol) => (wire_protocol.route().unwrap().1, "content-encoding", compress(&wire_protocol.encode(&samples))),
+        BodyFormat::Protocol(wire_protocol) => {
+            (wire_protocol.route().unwrap().1, "content-encoding", compress(&wire_protocol.encode(&samples)))
+        }
         BodyFormat::LokiJson => {
             let push = json!({ "streams": [{ "stream": { "app": "api" }, "values": [[now().to_string(), text]] }] });
             (JSON, "content-encoding", compress(push.to_string().as_bytes()))

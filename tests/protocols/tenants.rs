@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use tokio_tungstenite::connect_async;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
-use crate::harness::{WAIT_TIMEOUT, TestCluster, now, wait_until};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, now, wait_until};
 
 const LABEL: &str = "__tenant_id__";
 
@@ -102,7 +102,10 @@ async fn sealed_records_have_the_tenant_label_too() {
 async fn a_single_tenant_query_sees_the_stored_labels() {
     let world = start_with_tenants(1, "").await;
     for tenants in ["b", "b|b"] {
-        assert_eq!(tenants_of(&query_as(&world, tenants, "query_range", r#"{app=~".+"}"#).await["data"]["result"]), "-a");
+        assert_eq!(
+            tenants_of(&query_as(&world, tenants, "query_range", r#"{app=~".+"}"#).await["data"]["result"]),
+            "-a"
+        );
         assert_eq!(query_as(&world, tenants, "labels", "{}").await["data"], json!(["app", "service_name"]));
     }
 }

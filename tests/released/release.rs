@@ -24,7 +24,7 @@ use millpond_actors::host::settings;
 use millpond_actors::testbed::local::LocalClusterSpec;
 use serde_json::Value;
 
-use crate::harness::{MILLPOND, WAIT_TIMEOUT, TestCluster};
+use crate::harness::{MILLPOND, TestCluster, WAIT_TIMEOUT};
 
 /// A released build and a description of its fixtures.
 #[derive(Debug)]
@@ -42,7 +42,12 @@ pub struct Release {
 /// All releases, oldest first.
 pub const RELEASES: [Release; 2] = [
     Release { commit: "d5d95e2", cluster_version: ClusterVersion::FIRST, stored_at: 1_797_895_800, backed_up: None },
-    Release { commit: "08dfb7d", cluster_version: ClusterVersion::ACCESS, stored_at: 1_798_237_500, backed_up: Some([1_500, 2_500]) },
+    Release {
+        commit: "08dfb7d",
+        cluster_version: ClusterVersion::ACCESS,
+        stored_at: 1_798_237_500,
+        backed_up: Some([1_500, 2_500]),
+    },
 ];
 
 fn fixtures() -> PathBuf {

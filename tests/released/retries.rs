@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use millpond_actors::testbed::encoders::{WireProtocol, SampleRecord};
+use millpond_actors::testbed::encoders::{SampleRecord, WireProtocol};
 
 use crate::harness::{TestCluster, now};
 use crate::release::{Release, this_build};
@@ -10,7 +10,13 @@ use crate::release::{Release, this_build};
 /// Sends one request per protocol, with one ordinary record and two that the release rejects.
 async fn send_all(world: &TestCluster, round: &str, time: i64) -> BTreeSet<String> {
     let (mut sent, large) = (BTreeSet::new(), "x".repeat(70_000));
-    for wire_protocol in [WireProtocol::Otlp, WireProtocol::Elasticsearch, WireProtocol::Splunk, WireProtocol::Datadog, WireProtocol::Journald] {
+    for wire_protocol in [
+        WireProtocol::Otlp,
+        WireProtocol::Elasticsearch,
+        WireProtocol::Splunk,
+        WireProtocol::Datadog,
+        WireProtocol::Journald,
+    ] {
         let texts = ["plain", "ahead", "large"].map(|kind| format!("{round} {wire_protocol:?} {kind}"));
         let sample = |at: usize, time, fields| SampleRecord { time, service: "api", text: &texts[at], fields };
         let ahead = time + 3_600_000_000_000;

@@ -2,7 +2,7 @@
 
 use hyper::Method;
 
-use crate::harness::{WAIT_TIMEOUT, TestCluster, wait_until};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, wait_until};
 use crate::release::{Release, this_build};
 use crate::{JSON, PUSH, streams};
 

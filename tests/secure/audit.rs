@@ -49,7 +49,8 @@ async fn check_clients_cannot_write(world: &TestCluster) {
 
 async fn check_read_access(world: &TestCluster) {
     let reader = token_credentials(world, json!({"name": "reader", "roles": ["read"]})).await;
-    let auditor = token_credentials(world, json!({"name": "auditor", "roles": ["read"], "tenants": ["acme", "audit"]})).await;
+    let auditor =
+        token_credentials(world, json!({"name": "auditor", "roles": ["read"], "tenants": ["acme", "audit"]})).await;
     let operator = token_credentials(world, json!({"name": "operator", "roles": ["read", "operate"]})).await;
     let named = |credentials: &Credentials| credentials.clone().tenant("audit").unwrap();
     let searches = ["query_range", "label/service_name/values", "series", "index/volume"];

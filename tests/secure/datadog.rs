@@ -12,8 +12,7 @@ async fn a_key_in_the_path_authenticates_and_is_never_logged() {
     let reader = token(&world, json!({"name": "reader", "roles": ["read"]})).await;
     // This key is short and has no prefix, so redaction would not recognize it as a secret.
     let foreign = "c0ffee11";
-    let no_header =
-        Credentials::new(client_config(Some(&world.dir.path().join("tls/authority.pem")), None).unwrap());
+    let no_header = Credentials::new(client_config(Some(&world.dir.path().join("tls/authority.pem")), None).unwrap());
     let mut seen = String::new();
     for (method, path, expected) in [
         (Method::POST, format!("/v1/input/{writer}?service=shop"), 202),

@@ -7,8 +7,11 @@ async fn an_admin_of_a_tenant_manages_only_that_tenant_and_only_until_it_expires
     let mut world = TestCluster::prepare_secure(1);
     world.start_all().await;
     let root = world.cluster.credentials().unwrap();
-    let acme =
-        token_credentials(&world, json!({"name": "acme", "roles": ["admin"], "tenants": ["acme"], "expires_in": 3_600})).await;
+    let acme = token_credentials(
+        &world,
+        json!({"name": "acme", "roles": ["admin"], "tenants": ["acme"], "expires_in": 3_600}),
+    )
+    .await;
     token(&world, json!({"name": "globex", "roles": ["write"], "tenants": ["globex"]})).await;
     let post = async |credentials: &Credentials, path: &str, body: Value| {
         send_request(&world, credentials.clone(), Method::POST, &format!("/api/v1/{path}"), &body.to_string()).await
@@ -46,7 +49,8 @@ async fn an_admin_of_a_tenant_manages_only_that_tenant_and_only_until_it_expires
     assert!(listed.contains("acme") && !listed.contains("globex"), "{listed}");
 
     let narrowed =
-        token_credentials(&world, json!({"name": "team", "roles": ["read", "operate"], "select": "{team=\"a\"}"})).await;
+        token_credentials(&world, json!({"name": "team", "roles": ["read", "operate"], "select": "{team=\"a\"}"}))
+            .await;
     let url = format!("file://{}", world.dir.path().join("copy").display());
     assert_eq!(post(&narrowed, "backup", json!({ "url": url })).await.0, 403);
     // An admin that revokes its own token gets a success response.

@@ -107,7 +107,8 @@ async fn a_node_without_a_quorum_or_cluster_state_returns_a_retryable_error() {
     fs::remove_dir_all(&world.cluster.node(3).data).unwrap();
     world.cluster.node(3).start().unwrap();
     let live = world.url(3) + "/livez";
-    wait_until("node 3 listens", WAIT_TIMEOUT, async || holder.get(&live).await.map_err(|error| error.to_string())).await;
+    wait_until("node 3 listens", WAIT_TIMEOUT, async || holder.get(&live).await.map_err(|error| error.to_string()))
+        .await;
     let export = "/opentelemetry.proto.collector.logs.v1.LogsService/Export";
     let paths = [export, PUSH, "/v1/logs", "/_bulk", "/services/collector", "/api/v2/logs", "/upload", "/gelf"];
     let responses = futures_util::future::join_all(paths.map(|path| send(&world, 3, &token, path))).await;

@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::width::{display_width, pad_right};
-use super::{NodesArgs, fetch_json, describe_no_response};
+use super::{NodesArgs, describe_no_response, fetch_json};
 
 /// Timeout for a change to be committed. Longer than the node's own timeout, so that the node's error is shown.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -80,7 +80,10 @@ pub(crate) fn confirm(yes: bool, danger: &str) -> Result<()> {
 }
 
 /// Polls until done, failed or timed out, showing progress on a terminal. Errors are retried, because nodes may be restarting.
-pub(crate) async fn wait(timeout: Option<Duration>, mut poll: impl AsyncFnMut() -> Result<PollStatus>) -> Result<String> {
+pub(crate) async fn wait(
+    timeout: Option<Duration>,
+    mut poll: impl AsyncFnMut() -> Result<PollStatus>,
+) -> Result<String> {
     let bar = ProgressBar::new_spinner();
     bar.set_style(ProgressStyle::with_template("{spinner} {elapsed} {msg}").expect("a valid template"));
     let began = Instant::now();
@@ -120,7 +123,11 @@ pub(crate) fn table(rows: &[Vec<String>]) -> Vec<String> {
 }
 
 /// Drops the columns named in `optional_columns`, in order, until the table fits in `width`. The first row is the header.
-pub(crate) fn fit_columns(mut rows: Vec<Vec<String>>, optional_columns: &[&str], width: Option<usize>) -> Vec<Vec<String>> {
+pub(crate) fn fit_columns(
+    mut rows: Vec<Vec<String>>,
+    optional_columns: &[&str],
+    width: Option<usize>,
+) -> Vec<Vec<String>> {
     let Some(width) = width else { return rows };
     for name in optional_columns {
         if table(&rows).iter().all(|line| display_width(line) <= width) {

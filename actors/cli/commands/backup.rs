@@ -17,12 +17,12 @@ use millpond::config::StoreUrl;
 use millpond::id::ShardId;
 use millpond_actors::backup::store::BackupStore;
 use millpond_actors::timestamp;
-use millpond_api::backup::{BackupStarted, BackupReport, BackupRequest, BackupCounts};
+use millpond_api::backup::{BackupCounts, BackupReport, BackupRequest, BackupStarted};
 use millpond_client::http::Client;
 
 use super::admin::{fit_columns, table};
 use super::screen::Screen;
-use super::{NodesArgs, pluralize, fetch_with_node, human_bytes, describe_no_response, no_response_error};
+use super::{NodesArgs, describe_no_response, fetch_with_node, human_bytes, no_response_error, pluralize};
 
 /// Interval between polls of the backup's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -231,7 +231,11 @@ fn manifest_json(manifest: &BackupManifest) -> serde_json::Value {
 }
 
 /// Returns the manifest of the given backup, or of the newest one.
-pub(super) async fn select_manifest(store: &BackupStore, url: &StoreUrl, backup: Option<String>) -> Result<BackupManifest> {
+pub(super) async fn select_manifest(
+    store: &BackupStore,
+    url: &StoreUrl,
+    backup: Option<String>,
+) -> Result<BackupManifest> {
     let id = match backup {
         Some(id) => id,
         None => store.backups().await?.pop().with_context(|| format!("no backups found in {url}"))?,

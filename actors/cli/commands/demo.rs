@@ -23,14 +23,14 @@ use clap::Args as ClapArgs;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressStyle};
 use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec, wait_ready};
-use millpond_actors::testbed::observe::{self, ObserveError, RecordView, ShardView, ReadSource};
+use millpond_actors::testbed::observe::{self, ObserveError, ReadSource, RecordView, ShardView};
 use millpond_client::http::Client;
-use millpond_client::input::{self, LineGenerator, Line};
+use millpond_client::input::{self, Line, LineGenerator};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::traffic::{ReadBackResult, LoadProfile, Traffic};
-use super::replication_status::{ReplicationSnapshot, ReplicationRecovery, wait_until_replicated};
+use super::replication_status::{ReplicationRecovery, ReplicationSnapshot, wait_until_replicated};
+use super::traffic::{LoadProfile, ReadBackResult, Traffic};
 use super::{human_bytes, token};
 
 /// Timeout for a node to become ready.
@@ -97,7 +97,7 @@ pub(crate) struct Args {
     #[arg(long)]
     secure: bool,
     /// Directory for data, configuration and node logs; defaults to a temporary directory
-    #[arg(long, value_name = "DIR")]
+    #[arg(long = "folder", value_name = "DIR")]
     dir: Option<PathBuf>,
 }
 
@@ -201,8 +201,12 @@ async fn run_demo(args: &Args, dir: &Path) -> Result<(bool, LocalCluster)> {
     show_tree(&cluster.nodes[0].url, &dir.join("tls"));
 
     let traffic = Traffic::discover(lines, client.clone(), cluster.urls()).await?;
-    let pressure =
-        LoadProfile { writers_per_shard: 2, request_bytes: 256 << 10, retry_timeout: RETRY_TIMEOUT, bytes_per_second: None };
+    let pressure = LoadProfile {
+        writers_per_shard: 2,
+        request_bytes: 256 << 10,
+        retry_timeout: RETRY_TIMEOUT,
+        bytes_per_second: None,
+    };
     let began = Instant::now();
     let mut writers = traffic.start(pressure);
     let half = Duration::from_secs(args.seconds) / 2;

@@ -51,7 +51,8 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
             Ok(formatted) if !quiet => writeln!(out, "{formatted}")?,
             Ok(_) => {}
             Err(error) => {
-                let marker = mark_error_position(&error.to_string(), &query).map_or_else(String::new, |marker| format!("\n{marker}"));
+                let marker = mark_error_position(&error.to_string(), &query)
+                    .map_or_else(String::new, |marker| format!("\n{marker}"));
                 eprintln!("error: {error}{marker}");
                 code = ExitCode::FAILURE;
             }

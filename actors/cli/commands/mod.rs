@@ -29,6 +29,7 @@ pub(crate) mod query;
 mod range;
 pub(crate) mod rebalance;
 pub(crate) mod replication;
+mod replication_status;
 pub(crate) mod restore;
 mod screen;
 mod search;
@@ -45,7 +46,6 @@ pub(crate) mod token;
 mod traffic;
 pub(crate) mod tree;
 pub(crate) mod upgrade;
-mod replication_status;
 mod width;
 
 pub(crate) use credentials::{CredentialsArgs, RecordsArgs};
@@ -261,7 +261,8 @@ pub(crate) fn human_bytes(bytes: u64) -> String {
 
 /// Returns true for control, line separator and bidirectional formatting characters, which can make a terminal display misleading text.
 fn is_terminal_control(character: char) -> bool {
-    character.is_control() || matches!(character, '\u{2028}' | '\u{2029}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    character.is_control()
+        || matches!(character, '\u{2028}' | '\u{2029}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Colours and escapes text for a terminal. Leaves it unchanged for a pipe.
@@ -319,7 +320,11 @@ impl TextStyle {
 
     /// Escapes control characters on a terminal, because log text is untrusted.
     pub(crate) fn sanitize(self, text: &str) -> String {
-        if self.terminal { shown(text, |character| character != '\t' && is_terminal_control(character)) } else { text.to_owned() }
+        if self.terminal {
+            shown(text, |character| character != '\t' && is_terminal_control(character))
+        } else {
+            text.to_owned()
+        }
     }
 }
 

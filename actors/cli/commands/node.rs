@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args as ClapArgs, Subcommand};
-use millpond_api::nodes::{JoinCandidate, ClusterReport, MemberReport, MembershipStatus, NodeReport};
+use millpond_api::nodes::{ClusterReport, JoinCandidate, MemberReport, MembershipStatus, NodeReport};
 use serde_json::json;
 
-use super::admin::{PollStatus, cluster, fit_columns, member, describe_move, post, table, print_result, wait};
+use super::admin::{PollStatus, cluster, describe_move, fit_columns, member, post, print_result, table, wait};
 use super::screen::Screen;
-use super::{CredentialsArgs, NodesArgs, fetch_json, default_nodes, fetch, node_argument};
+use super::{CredentialsArgs, NodesArgs, default_nodes, fetch, fetch_json, node_argument};
 
 /// Timeout for a new member to catch up with the cluster metadata.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -141,7 +141,8 @@ async fn list(args: &NodeListArgs) -> Result<()> {
     }
     let screen = Screen::stdout();
     for (line, cluster_version) in lines(&cluster, screen.width()) {
-        let line = cluster_version.map_or_else(|| screen.paint.sanitize(&line), |cluster_version| screen.paint.level(cluster_version, &line));
+        let line = cluster_version
+            .map_or_else(|| screen.paint.sanitize(&line), |cluster_version| screen.paint.level(cluster_version, &line));
         say!("{line}")?;
     }
     Ok(())
@@ -180,11 +181,13 @@ fn lines(cluster: &ClusterReport, width: Option<usize>) -> Vec<(String, Option<&
         (_, _) => Some("warn"),
     };
     let cluster_versions = [Some("debug")].into_iter().chain(cluster.nodes.iter().map(cluster_version));
-    let mut lines: Vec<_> = table(&fit_columns(rows, &OPTIONAL_COLUMNS, width)).into_iter().zip(cluster_versions).collect();
+    let mut lines: Vec<_> =
+        table(&fit_columns(rows, &OPTIONAL_COLUMNS, width)).into_iter().zip(cluster_versions).collect();
     for member in &cluster.nodes {
         let reason = member.reason.iter().map(|reason| (format!("node {}: {reason}", member.node), Some("error")));
         lines.extend(reason);
-        let clock = member.clock_skew_warning().map(|message| (format!("node {}: {message}", member.node), Some("warn")));
+        let clock =
+            member.clock_skew_warning().map(|message| (format!("node {}: {message}", member.node), Some("warn")));
         lines.extend(clock);
     }
     lines.extend(cluster.moves.iter().map(|under_way| (describe_move(under_way), None)));
@@ -216,7 +219,9 @@ impl JoinArgs {
     }
 
     async fn report(&self) -> Result<NodeReport> {
-        fetch_json(&self.new_node(), "/api/v1/node").await.with_context(|| format!("cannot get the identity of {}", self.node))
+        fetch_json(&self.new_node(), "/api/v1/node")
+            .await
+            .with_context(|| format!("cannot get the identity of {}", self.node))
     }
 
     /// Returns the identity of the new node and the state of the cluster that it is to join.
@@ -291,7 +296,9 @@ fn join_status(node: &JoinCandidate, membership: &MembershipStatus, cluster: &Cl
     }
     let connected = ["connected", "self"].contains(&member.link.as_str());
     match (membership, connected) {
-        (MembershipStatus::None(JoinCandidate { waits: Some(waits), .. }), _) => PollStatus::Wait(format!("node {id}: {waits}")),
+        (MembershipStatus::None(JoinCandidate { waits: Some(waits), .. }), _) => {
+            PollStatus::Wait(format!("node {id}: {waits}"))
+        }
         (_, false) => {
             let reason = member.reason.as_deref().map(|reason| format!(": {reason}")).unwrap_or_default();
             PollStatus::Wait(format!("link from node {} to node {id}: {}{reason}", cluster.seen_from, member.link))
@@ -477,8 +484,12 @@ mod tests {
     fn a_drain_finishes_when_no_replicas_or_moves_remain() {
         let mut most = None;
         let received = drain_status(&test_cluster(vec![test_member(2, 0)]), 2, &mut most);
-        assert!(matches!(&received, PollStatus::Wait(message) if message.contains("does not know about the drain")), "{received:?}");
-        let draining = |replicas, votes| MemberReport { state: "draining".to_owned(), votes, ..test_member(2, replicas) };
+        assert!(
+            matches!(&received, PollStatus::Wait(message) if message.contains("does not know about the drain")),
+            "{received:?}"
+        );
+        let draining =
+            |replicas, votes| MemberReport { state: "draining".to_owned(), votes, ..test_member(2, replicas) };
         let others = || [1, 3, 4].map(|id| test_member(id, 3)).to_vec();
         let mut look = |replicas, votes, moves: Vec<MoveReport>| {
             let nodes = [others(), vec![draining(replicas, votes)]].concat();
@@ -488,12 +499,16 @@ mod tests {
             look(3, true, vec![]),
             PollStatus::Wait("4 of 4 replicas left on node 2; no moves in progress".to_owned())
         );
-        let PollStatus::Wait(message) = look(1, false, vec![test_move(2)]) else { panic!("the drain should still be in progress") };
+        let PollStatus::Wait(message) = look(1, false, vec![test_move(2)]) else {
+            panic!("the drain should still be in progress")
+        };
         assert_eq!(message, "1 of 4 replicas left on node 2; shard-3 (copying a snapshot)");
         assert!(matches!(look(0, false, vec![test_move(2)]), PollStatus::Wait(_)));
         assert!(matches!(look(0, false, vec![test_move(3)]), PollStatus::Done(_)));
         let ended = test_cluster(vec![test_member(2, 1)]);
-        assert!(matches!(drain_status(&ended, 2, &mut most), PollStatus::Failed(message) if message.contains("was cancelled")));
+        assert!(
+            matches!(drain_status(&ended, 2, &mut most), PollStatus::Failed(message) if message.contains("was cancelled"))
+        );
     }
 
     #[test]
@@ -507,13 +522,17 @@ mod tests {
             message
         };
         let message = look(&[1, 3], 3);
-        assert!(message.contains("3 replicas and only 2 other nodes are active") && message.contains("undrain 2"), "{message}");
+        assert!(
+            message.contains("3 replicas and only 2 other nodes are active") && message.contains("undrain 2"),
+            "{message}"
+        );
         assert!(look(&[1, 3, 4], 3).ends_with("no moves in progress"));
     }
 
     #[test]
     fn a_blocked_removal_reports_the_reason() {
-        let way = |member: MemberReport, moves| removal_blocker(&ClusterReport { moves, ..test_cluster(vec![member]) }, 2);
+        let way =
+            |member: MemberReport, moves| removal_blocker(&ClusterReport { moves, ..test_cluster(vec![member]) }, 2);
         assert_eq!(way(test_member(2, 3), vec![]).unwrap(), "it holds 3 shards: run `millpond node drain 2` first");
         let draining = MemberReport { state: "draining".to_owned(), votes: true, ..test_member(2, 0) };
         assert!(way(draining, vec![]).unwrap().contains("a vote in the metadata group: the drain"));

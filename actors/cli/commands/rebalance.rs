@@ -8,7 +8,7 @@ use millpond::id::NodeId;
 use millpond_api::moves::ProposedMoveReport;
 use serde_json::json;
 
-use super::admin::{PollStatus, cluster, post, table, print_result, wait};
+use super::admin::{PollStatus, cluster, post, print_result, table, wait};
 use super::{NodesArgs, fetch_json};
 
 /// Balance replicas and bytes across nodes and zones, and replace lost replicas
@@ -70,7 +70,9 @@ fn lines(proposed: &[ProposedMoveReport]) -> Vec<String> {
     }
     let node = |node: Option<NodeId>| node.map_or_else(|| "-".to_owned(), |node| node.to_string());
     let header = ["SHARD", "FROM", "TO", "WHY"].map(str::to_owned).to_vec();
-    let row = |proposed_move: &ProposedMoveReport| vec![proposed_move.shard.clone(), node(proposed_move.from), node(proposed_move.to), proposed_move.why.clone()];
+    let row = |proposed_move: &ProposedMoveReport| {
+        vec![proposed_move.shard.clone(), node(proposed_move.from), node(proposed_move.to), proposed_move.why.clone()]
+    };
     table(&[vec![header], proposed.iter().map(row).collect()].concat())
 }
 
@@ -80,8 +82,12 @@ mod tests {
 
     #[test]
     fn a_plan_is_printed_as_a_table_and_an_empty_plan_as_a_message() {
-        let proposed_move =
-            |shard: &str, from, to, why: &str| ProposedMoveReport { shard: shard.to_owned(), from, to, why: why.to_owned() };
+        let proposed_move = |shard: &str, from, to, why: &str| ProposedMoveReport {
+            shard: shard.to_owned(),
+            from,
+            to,
+            why: why.to_owned(),
+        };
         let proposed = [
             proposed_move("shard-3", Some(NodeId(1)), Some(NodeId(4)), "rebalance"),
             proposed_move("shard-12", None, Some(NodeId(5)), "replication"),

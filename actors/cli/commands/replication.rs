@@ -22,7 +22,7 @@ confirmation.
 Exit codes: 0 the change was committed, 1 it was not."#)]
 pub(crate) struct Args {
     /// Number of replicas of each shard
-    #[arg(value_parser = PossibleValuesParser::new(["1", "3", "5"]))]
+    #[arg(value_name = "COPIES", value_parser = PossibleValuesParser::new(["1", "3", "5"]))]
     replication_factor: String,
     #[command(flatten)]
     nodes: NodesArgs,
@@ -40,6 +40,10 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         confirm(args.yes, "With a replication factor of 1, losing a node loses its records.")?;
     }
     post(&args.nodes, "/api/v1/replication", &json!({ "copies": replication_factor })).await?;
-    print_result(args.json, &json!({ "copies": replication_factor }), &format!("replication factor set to {replication_factor}"))?;
+    print_result(
+        args.json,
+        &json!({ "copies": replication_factor }),
+        &format!("replication factor set to {replication_factor}"),
+    )?;
     Ok(ExitCode::SUCCESS)
 }

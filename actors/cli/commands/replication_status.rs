@@ -43,8 +43,7 @@ impl ReplicationSnapshot {
         for url in urls {
             let of_node: Vec<ReplicaStatus> = get(client, &format!("{url}/api/v1/replicas")).await?;
             let seen: ClusterReport = get(client, &format!("{url}/api/v1/nodes")).await?;
-            let led =
-                |report: &&ReplicaStatus| report.role == ReplicaRole::Leader && report.shard != ShardId::METADATA;
+            let led = |report: &&ReplicaStatus| report.role == ReplicaRole::Leader && report.shard != ShardId::METADATA;
             leads.insert(seen.seen_from, of_node.iter().filter(led).count());
             reports.extend(of_node);
             moves.get_or_insert(seen.moves);
@@ -77,7 +76,10 @@ fn healthy_replicas(shard: ShardId, reports: &[ReplicaStatus], live_nodes: &BTre
     let Some(led) = led.max_by_key(|report| report.term) else { return 0 };
     let close = led.committed.0.saturating_sub(limits::CAUGHT_UP_ENTRIES);
     let follows = |follower: &&FollowerStatus| {
-        !follower.learner && !follower.needs_snapshot && follower.matched.0 >= close && live_nodes.contains(&follower.node)
+        !follower.learner
+            && !follower.needs_snapshot
+            && follower.matched.0 >= close
+            && live_nodes.contains(&follower.node)
     };
     1 + led.followers.iter().filter(follows).count()
 }
@@ -160,7 +162,13 @@ mod tests {
         assert_eq!(healthy_replicas(SHARD, &[], &live_nodes(&[1, 2, 3])), 0);
         assert_eq!(healthy_replicas(SHARD, &[ReplicaStatus::absent(SHARD)], &live_nodes(&[1, 2, 3])), 0);
         let both = [led(1, &[(false, 1_000), (false, 900)])];
-        assert_eq!([healthy_replicas(SHARD, &both, &live_nodes(&[1, 2, 3])), healthy_replicas(SHARD, &both, &live_nodes(&[1, 2]))], [3, 2]);
+        assert_eq!(
+            [
+                healthy_replicas(SHARD, &both, &live_nodes(&[1, 2, 3])),
+                healthy_replicas(SHARD, &both, &live_nodes(&[1, 2]))
+            ],
+            [3, 2]
+        );
         let lame = [led(1, &[(true, 1_000), (false, 700)])];
         assert_eq!(healthy_replicas(SHARD, &lame, &live_nodes(&[1, 2, 3])), 1);
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use hyper::{Method, StatusCode};
 
 use super::width::display_width;
-use super::{NodesArgs, format_error_chain, describe_no_response, no_response_error, url_query};
+use super::{NodesArgs, describe_no_response, format_error_chain, no_response_error, url_query};
 
 /// Longer than the node's own query timeout.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(65);
@@ -19,7 +19,12 @@ const FAILED: u8 = 2;
 
 /// Requests `path` under `/loki/api/v1/` from each node until one succeeds. A 4xx response is final. If it is a parse error, its position
 /// in `query` is marked.
-pub(super) async fn query_api(nodes: &NodesArgs, path: &str, pairs: &[(&str, &str)], query: Option<&str>) -> Result<Bytes> {
+pub(super) async fn query_api(
+    nodes: &NodesArgs,
+    path: &str,
+    pairs: &[(&str, &str)],
+    query: Option<&str>,
+) -> Result<Bytes> {
     let client = nodes.client(QUERY_TIMEOUT)?;
     let (mut unreachable, mut failed) = (Vec::new(), None);
     for node in nodes.urls() {
@@ -106,12 +111,16 @@ mod tests {
 
     #[test]
     fn an_empty_result_fails_only_with_fail_empty() {
-        let same = |exit_code: ExitCode, expected: u8| format!("{exit_code:?}") == format!("{:?}", ExitCode::from(expected));
+        let same =
+            |exit_code: ExitCode, expected: u8| format!("{exit_code:?}") == format!("{:?}", ExitCode::from(expected));
         assert!(same(exit_code(Ok(false), false).unwrap(), 0));
         assert!(same(exit_code(Ok(true), true).unwrap(), 0));
         assert!(same(exit_code(Ok(false), true).unwrap(), 1));
         assert!(same(exit_code(Err(anyhow::anyhow!("no node")), true).unwrap(), 2));
-        assert!(exit_code(Err(anyhow::anyhow!("no node")), false).is_err(), "the error is passed on, which exits with 1");
+        assert!(
+            exit_code(Err(anyhow::anyhow!("no node")), false).is_err(),
+            "the error is passed on, which exits with 1"
+        );
         let closed = || Err(io::Error::from(io::ErrorKind::BrokenPipe).into());
         assert!(exit_code(closed(), true).is_err(), "a closed pipe is passed on, which exits with 0");
     }

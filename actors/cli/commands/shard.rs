@@ -13,7 +13,7 @@ use millpond_api::replicas::ReplicaStatus;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::admin::{PollStatus, cluster, post, table, print_result, wait};
+use super::admin::{PollStatus, cluster, post, print_result, table, wait};
 use super::screen::Screen;
 use super::split_brain;
 use super::{NodesArgs, fetch_json};
@@ -148,7 +148,8 @@ async fn list(args: &ShardListArgs) -> Result<ExitCode> {
     let screen = Screen::stdout();
     let mut text = Vec::new();
     for (line, cluster_version) in lines(&shards, &cluster) {
-        let line = cluster_version.map_or_else(|| screen.paint.sanitize(&line), |cluster_version| screen.paint.level(cluster_version, &line));
+        let line = cluster_version
+            .map_or_else(|| screen.paint.sanitize(&line), |cluster_version| screen.paint.level(cluster_version, &line));
         writeln!(text, "{line}")?;
     }
     screen.show(&text, true)?;
@@ -163,7 +164,8 @@ fn lines(shards: &[ShardView], cluster: &ClusterReport) -> Vec<(String, Option<&
         let nodes: Vec<String> = shard.replicas.iter().map(|replica| replica.node.to_string()).collect();
         let moves = cluster.moves.iter().filter(|under_way| under_way.shard == ShardId(shard.shard).to_string());
         let node_label = |node: Option<NodeId>| node.map_or_else(|| "-".to_owned(), |node| node.to_string());
-        let moves = moves.map(|it| format!("{} to {} ({}): {}", node_label(it.from), node_label(it.to), it.why, it.stage));
+        let moves =
+            moves.map(|it| format!("{} to {} ({}): {}", node_label(it.from), node_label(it.to), it.why, it.stage));
         rows.push(vec![
             shard.shard.to_string(),
             shard.leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string()),
@@ -199,7 +201,9 @@ async fn begin_move(args: &MoveArgs) -> Result<ExitCode> {
         Ok(match under_way {
             Some(under_way) => PollStatus::Wait(format!("move {}: {}", under_way.id, under_way.stage)),
             None if holds => PollStatus::Done(format!("{shard} has moved from node {from} to node {to}")),
-            None if seen || began.elapsed() > APPLY_TIMEOUT => PollStatus::Failed(format!("the move of {shard} was aborted")),
+            None if seen || began.elapsed() > APPLY_TIMEOUT => {
+                PollStatus::Failed(format!("the move of {shard} was aborted"))
+            }
             None => PollStatus::Wait(format!("node {} does not know about the move yet", cluster.seen_from)),
         })
     };

@@ -102,8 +102,7 @@ fn compare_group(shard: ShardId, replicas: &[(NodeId, &ReplicaStatus)]) -> Optio
         return None;
     }
     let descriptions = replicas.iter().map(|(node, report)| {
-        let leader =
-            report.leader.map_or_else(|| "no leader".to_owned(), |leader| format!("node {leader} as leader"));
+        let leader = report.leader.map_or_else(|| "no leader".to_owned(), |leader| format!("node {leader} as leader"));
         format!("node {node} reports {leader} in term {} (commit index {})", report.term, report.committed)
     });
     finding(false, format!("{shard}: {}", descriptions.collect::<Vec<_>>().join("; ")))

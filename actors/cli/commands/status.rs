@@ -9,7 +9,7 @@ use clap::Args as ClapArgs;
 use millpond_actors::timestamp;
 use millpond_api::backup::BackupReport;
 use millpond_api::nodes::{ClusterReport, MemberReport};
-use millpond_api::status::{DiskUsage, Watermark, SpaceReport, StatusReport};
+use millpond_api::status::{DiskUsage, SpaceReport, StatusReport, Watermark};
 
 use super::admin::{cluster, describe_move};
 use super::{NodesArgs, TextStyle, fetch_json};
@@ -64,7 +64,10 @@ fn lines(status: &StatusReport, cluster: &ClusterReport, paint: TextStyle) -> St
     }
     if let Some(message) = disk(&status.space.disk) {
         let cluster_version = if status.space.disk.mark == Watermark::Refusing { "error" } else { "warn" };
-        line("disk", &if status.space.disk.mark == Watermark::None { message } else { paint.level(cluster_version, &message) });
+        line(
+            "disk",
+            &if status.space.disk.mark == Watermark::None { message } else { paint.level(cluster_version, &message) },
+        );
     }
     if status.space.dropped_segments > 0 {
         let SpaceReport { dropped_segments, dropped_bytes, .. } = status.space;

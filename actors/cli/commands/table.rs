@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use super::width::{display_width, pad_right, pad_left};
+use super::width::{display_width, pad_left, pad_right};
 use super::{TextStyle, is_terminal_control, shown};
 
 /// The column separator.
@@ -37,7 +37,10 @@ fn escape_controls(text: &str) -> String {
 
 impl Table {
     pub(crate) fn new(header: impl IntoIterator<Item = (String, ColumnAlignment)>) -> Self {
-        Self { header: header.into_iter().map(|(title, side)| (escape_controls(&title), side)).collect(), rows: Vec::new() }
+        Self {
+            header: header.into_iter().map(|(title, side)| (escape_controls(&title), side)).collect(),
+            rows: Vec::new(),
+        }
     }
 
     pub(crate) fn push(&mut self, cells: impl IntoIterator<Item = String>) {
@@ -110,8 +113,11 @@ mod tests {
 
     #[test]
     fn columns_are_aligned_and_control_characters_are_escaped() {
-        let mut table =
-            Table::new([("time".into(), ColumnAlignment::Left), ("n".into(), ColumnAlignment::Right), ("line".into(), ColumnAlignment::Left)]);
+        let mut table = Table::new([
+            ("time".into(), ColumnAlignment::Left),
+            ("n".into(), ColumnAlignment::Right),
+            ("line".into(), ColumnAlignment::Left),
+        ]);
         table.push(["1".into(), "20".into(), "a\nb\x1b[2J".into()]);
         table.push_level(["10:00".into(), "3".into(), "c".into()], "error");
         let mut out = Vec::new();

@@ -14,7 +14,7 @@ use tokio_tungstenite::tungstenite::{Error as SocketError, Message};
 
 use super::query::Stream;
 use super::search::describe_error_response;
-use super::{TextStyle, RecordsArgs, now, no_response_error, url_query};
+use super::{RecordsArgs, TextStyle, no_response_error, now, url_query};
 
 /// Print new records that match a LogQL selector as they arrive
 #[derive(ClapArgs, Debug)]

@@ -11,8 +11,8 @@ use millpond_actors::timestamp;
 use millpond_api::access::TenantRequest;
 use serde_json::json;
 
-use super::admin::{post, table, print_result};
-use super::{NodesArgs, fetch_json, bytes_argument, human_bytes};
+use super::admin::{post, print_result, table};
+use super::{NodesArgs, bytes_argument, fetch_json, human_bytes};
 
 const PATH: &str = "/api/v1/tenants";
 
@@ -143,7 +143,11 @@ async fn list(args: &TenantListArgs) -> Result<()> {
             number(limits.streams),
             number(limits.queries),
             number(limits.tails),
-            shown(limits.retention_seconds.map(|kept| millpond::config::ConfigDuration(Duration::from_secs(kept)).to_string())),
+            shown(
+                limits
+                    .retention_seconds
+                    .map(|kept| millpond::config::ConfigDuration(Duration::from_secs(kept)).to_string()),
+            ),
         ]);
     }
     table(&rows).iter().try_for_each(|line| say!("{line}"))?;

@@ -7,13 +7,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond::access::Role;
-use millpond_actors::timestamp;
 use millpond_actors::testbed::local::LocalCluster;
+use millpond_actors::timestamp;
 use millpond_api::access::{TokenReport, TokenRequest};
 use millpond_client::http::Client;
 use serde_json::json;
 
-use super::admin::{post, table, print_result};
+use super::admin::{post, print_result, table};
 use super::search::encode_path_segment;
 use super::{NodesArgs, fetch_json};
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use millpond_actors::testbed::observe::RecordView;
-use millpond_client::http::{self, PushAck, Client, Pusher, StreamBody};
+use millpond_client::http::{self, Client, PushAck, Pusher, StreamBody};
 use millpond_client::input::Line;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -188,7 +188,8 @@ impl Traffic {
         let (mut writers, shards) = (JoinSet::new(), self.shards());
         let (count, began) = (shards.len() * pressure.writers_per_shard, Instant::now());
         let pause = pressure.pause(count);
-        let assignments = shards.iter().flat_map(|shard| (0..pressure.writers_per_shard).map(|writer| (*shard, writer)));
+        let assignments =
+            shards.iter().flat_map(|shard| (0..pressure.writers_per_shard).map(|writer| (*shard, writer)));
         for (at, (shard, writer)) in assignments.enumerate() {
             let traffic = self.clone();
             // Stagger the writers across the interval, so that they do not all send at once.
@@ -327,7 +328,12 @@ impl Traffic {
     pub(crate) fn verifier(&self) -> ReadBackVerifier {
         let ledger = self.ledger();
         let seen = vec![0; usize::try_from(ledger.next).expect("the record count fits in usize")];
-        ReadBackVerifier { requests: ledger.requests.clone(), seen, found: ReadBackResult::default(), shared: Arc::clone(&self.shared) }
+        ReadBackVerifier {
+            requests: ledger.requests.clone(),
+            seen,
+            found: ReadBackResult::default(),
+            shared: Arc::clone(&self.shared),
+        }
     }
 }
 
@@ -554,7 +560,8 @@ mod tests {
     #[test]
     fn the_rate_is_divided_among_the_writers() {
         let retry_timeout = Duration::from_secs(1);
-        let paced = LoadProfile { writers_per_shard: 1, request_bytes: 1_000, retry_timeout, bytes_per_second: Some(4_000) };
+        let paced =
+            LoadProfile { writers_per_shard: 1, request_bytes: 1_000, retry_timeout, bytes_per_second: Some(4_000) };
         assert_eq!(paced.pause(16), Some(Duration::from_secs(4)));
         assert_eq!(LoadProfile { bytes_per_second: None, ..paced }.pause(16), None);
     }

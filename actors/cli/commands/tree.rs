@@ -58,7 +58,9 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         // The terminal may have been resized.
         let screen = Screen::stdout();
         // Show errors and keep watching, because an unreachable node may come back.
-        let text = render_tree(&args, &screen).await.map_or_else(|error| format!("{}\n", format_error_chain(&error)), |(text, _)| text);
+        let text = render_tree(&args, &screen)
+            .await
+            .map_or_else(|error| format!("{}\n", format_error_chain(&error)), |(text, _)| text);
         // To avoid flicker, move the cursor home, overwrite each line and erase its rest, then erase the rest of the screen.
         let text = match screen.height() {
             Some(height) => format!("\x1b[H{}\x1b[J", truncate_to_height(&text, height).replace('\n', "\x1b[K\n")),

@@ -49,6 +49,10 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let Command::Finish(args) = args.command;
     post(&args.nodes, "/api/v1/upgrade/finish", &json!({})).await?;
     let cluster_version = cluster(&args.nodes).await?.upgrade.newest;
-    print_result(args.json, &json!({ "level": cluster_version }), &format!("the upgrade is finished: the cluster version is {cluster_version}"))?;
+    print_result(
+        args.json,
+        &json!({ "level": cluster_version }),
+        &format!("the upgrade is finished: the cluster version is {cluster_version}"),
+    )?;
     Ok(ExitCode::SUCCESS)
 }

@@ -6,8 +6,8 @@ use millpond::id::IdempotencyKey;
 use millpond::shard::{Command, SubBatch};
 
 use super::*;
-use crate::state::LEADER_POLL;
 use crate::context::memory::MemoryPool;
+use crate::state::LEADER_POLL;
 
 const SHARD: ShardId = ShardId(3);
 const OTHER: ShardId = ShardId(4);
@@ -61,7 +61,8 @@ struct TestIngester {
 impl TestIngester {
     /// Starts with node 1 leading both shards and a limit of one in-flight entry per shard.
     fn new() -> Self {
-        let cluster = FakeClusterView { leaders: [(SHARD, ONE), (OTHER, ONE)].into(), in_part: true, has_majority: false };
+        let cluster =
+            FakeClusterView { leaders: [(SHARD, ONE), (OTHER, ONE)].into(), in_part: true, has_majority: false };
         let (dispatch, now) = (Dispatcher::new(1 << 20, 1), Instant::now());
         Self { dispatch, cluster, now, sent: Vec::new(), answers: Vec::new(), duplicates: 0 }
     }
@@ -124,7 +125,8 @@ impl TestIngester {
 
     /// Reports that the entry was applied, with `outcome` for each part.
     fn applied(&mut self, entry: &SentEntry, outcome: SubBatchOutcome) {
-        let verdicts = entry.keys.iter().map(|key| shard::SubBatchResult { key: IdempotencyKey(*key), part: 0, outcome });
+        let verdicts =
+            entry.keys.iter().map(|key| shard::SubBatchResult { key: IdempotencyKey(*key), part: 0, outcome });
         self.complete(entry.entry_id, AppendOutcome::Applied(verdicts.collect()));
     }
 
@@ -275,7 +277,10 @@ fn excess_streams_are_dropped_only_if_the_client_allows_it_and_all_nodes_support
         assert!(entry.in_part);
         ingester.applied(&entry, SubBatchOutcome::KnownInPart { first: Offset(0) });
         let (_, result) = &ingester.answers[0];
-        assert!(matches!(result.status, IngestStatus::Stored) && result.over_stream_limit.on_earlier_attempt, "{result:?}");
+        assert!(
+            matches!(result.status, IngestStatus::Stored) && result.over_stream_limit.on_earlier_attempt,
+            "{result:?}"
+        );
     }
 }
 

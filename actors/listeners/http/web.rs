@@ -24,8 +24,9 @@ const ASSETS: [(&str, &str, &[u8]); 3] = [
 pub fn routes() -> Routes {
     let mut routes = Routes::builder(RouteClass::Admin, ()).get("/", RequiredAccess::Public, root);
     for (path, media, bytes) in ASSETS {
-        routes =
-            routes.get(path, RequiredAccess::Public, move |(), request| ready(file_response(request.headers(), media, bytes)));
+        routes = routes.get(path, RequiredAccess::Public, move |(), request| {
+            ready(file_response(request.headers(), media, bytes))
+        });
     }
     routes.build()
 }

@@ -13,7 +13,7 @@ pub mod report;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use millpond::cluster::{ClusterState, ClusterCommand};
+use millpond::cluster::{ClusterCommand, ClusterState};
 use millpond::consensus::Role;
 use millpond::id::{Epoch, NodeId, ShardId};
 use millpond::limits;
@@ -22,14 +22,14 @@ use millpond::placement::{MemberState, Move, ReplicaLocation, plan_initial, plan
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use self::plan::{MovePlanner, MovePlan, live_nodes};
+use self::plan::{MovePlan, MovePlanner, live_nodes};
 use self::report::NodeReport;
-use crate::state::FollowerProgress;
-use crate::links::{RpcResponder, Method, PeerState};
+use crate::context::NodeContext;
+use crate::links::{Method, PeerState, RpcResponder};
 use crate::messages::ReplicaMessage;
 use crate::messages::append::AppendReply;
-use crate::context::NodeContext;
-use crate::supervision::{Actor, ActorError, SelfRef, ROOT};
+use crate::state::FollowerProgress;
+use crate::supervision::{Actor, ActorError, ROOT, SelfRef};
 
 #[derive(Debug)]
 pub enum PlacerMessage {
@@ -104,9 +104,19 @@ impl Actor for Placer {
     type Arguments = NodeContext;
     type State = PlacerState;
 
-    async fn pre_start(&self, myself: &SelfRef<PlacerMessage>, context: NodeContext) -> Result<PlacerState, ActorError> {
+    async fn pre_start(
+        &self,
+        myself: &SelfRef<PlacerMessage>,
+        context: NodeContext,
+    ) -> Result<PlacerState, ActorError> {
         drop(myself.cast_every(limits::PLACER_TICK_MOVING, || PlacerMessage::Tick));
-        Ok(PlacerState { myself: myself.clone(), context, reports: BTreeMap::new(), unreachable_since: BTreeMap::new(), ticks: 0 })
+        Ok(PlacerState {
+            myself: myself.clone(),
+            context,
+            reports: BTreeMap::new(),
+            unreachable_since: BTreeMap::new(),
+            ticks: 0,
+        })
     }
 
     async fn handle(
@@ -146,7 +156,9 @@ impl PlacerState {
         }
         self.update_liveness(&cluster);
         let rebalance = self.context.config.cluster.rebalance;
-        self.propose_all(self.with_planner(&cluster, |facts| [facts.advance_commands(), facts.begin_commands(rebalance)].concat()));
+        self.propose_all(
+            self.with_planner(&cluster, |facts| [facts.advance_commands(), facts.begin_commands(rebalance)].concat()),
+        );
         self.publish_moves(&cluster);
         self.request_reports();
     }
@@ -213,7 +225,8 @@ impl PlacerState {
         let cluster = self.context.state.cluster().borrow().clone();
         let plans = self.is_planner(&cluster);
         let epoch = cluster.shards().epoch;
-        let plan = |facts: &MovePlanner<'_>| MovePlan { stages: facts.stages(), wishes: facts.proposed_moves(true), epoch };
+        let plan =
+            |facts: &MovePlanner<'_>| MovePlan { stages: facts.stages(), wishes: facts.proposed_moves(true), epoch };
         plans.then(|| self.with_planner(&cluster, plan))
     }
 
@@ -283,7 +296,8 @@ fn balance_leaders(context: &NodeContext) {
 /// Asks every local leader to transfer leadership to its most up-to-date eligible follower. Returns whether this node still leads any group
 /// that has followers.
 pub fn transfer_all_leaderships(context: &NodeContext) -> bool {
-    let statuses = context.state.shards().statuses().into_iter().chain(context.state.shards().status(ShardId::METADATA));
+    let statuses =
+        context.state.shards().statuses().into_iter().chain(context.state.shards().status(ShardId::METADATA));
     let led = statuses.filter(|status| status.role == Role::Leader && !status.followers.is_empty());
     led.fold(false, |_, status| {
         let able = |follower: &&FollowerProgress| {

@@ -7,9 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use millpond::cluster::{ClusterState, ClusterCommand, GroupView};
+use millpond::cluster::{ClusterCommand, ClusterState, GroupView};
 use millpond::id::{Epoch, NodeId, ShardId};
-use millpond::placement::{DesiredState, MemberState, Move, MoveId, NodeView, ObservedState, ReplicaLocation, ShardView, ProposedMove, plan_moves};
+use millpond::placement::{
+    DesiredState, MemberState, Move, MoveId, NodeView, ObservedState, ProposedMove, ReplicaLocation, ShardView,
+    plan_moves,
+};
 use millpond_api::moves::MoveStage;
 use serde::{Deserialize, Serialize};
 
@@ -56,7 +59,11 @@ impl<'a> MovePlanner<'a> {
             let led = led.get(&active_move.shard)?;
             let (caught_up, shard) = (led.caught_up(), active_move.shard);
             let group = GroupView { shard, leader: led.leader, members: &led.members, caught_up: &caught_up };
-            self.cluster.advance_move(group, |active_move| self.target_can_accept(active_move), |location| self.is_dead(shard, location))
+            self.cluster.advance_move(
+                group,
+                |active_move| self.target_can_accept(active_move),
+                |location| self.is_dead(shard, location),
+            )
         });
         commands.collect()
     }
@@ -64,7 +71,8 @@ impl<'a> MovePlanner<'a> {
     /// Returns the commands that start the proposed moves.
     pub fn begin_commands(&self, rebalance: bool) -> Vec<ClusterCommand> {
         let expects = self.cluster.shards().epoch;
-        let begin = |ProposedMove { shard, add, remove, why }| ClusterCommand::BeginMove { shard, add, remove, why, expects };
+        let begin =
+            |ProposedMove { shard, add, remove, why }| ClusterCommand::BeginMove { shard, add, remove, why, expects };
         self.proposed_moves(rebalance).into_iter().map(begin).collect()
     }
 
@@ -79,7 +87,8 @@ impl<'a> MovePlanner<'a> {
             moves: cluster.moves(),
             shards: self.shards(),
         };
-        let replication_factor = usize::try_from(cluster.replication_factor()).expect("the replication factor fits in usize");
+        let replication_factor =
+            usize::try_from(cluster.replication_factor()).expect("the replication factor fits in usize");
         let grace = u64::try_from(self.grace.as_millis()).unwrap_or(u64::MAX);
         plan_moves(&observed, &DesiredState::new(replication_factor, grace, rebalance))
     }
@@ -108,7 +117,10 @@ impl<'a> MovePlanner<'a> {
             let report = self.reports.get(node);
             let view = NodeView {
                 state: member.state,
-                unreachable_ms: self.unreachable_for.get(node).map(|gone| u64::try_from(gone.as_millis()).unwrap_or(u64::MAX)),
+                unreachable_ms: self
+                    .unreachable_for
+                    .get(node)
+                    .map(|gone| u64::try_from(gone.as_millis()).unwrap_or(u64::MAX)),
                 zone: member.zone.clone(),
                 has_disk_space: report.is_some_and(|report| report.has_room),
                 bytes: report.map_or(0, |report| report.bytes),
@@ -142,7 +154,8 @@ impl<'a> MovePlanner<'a> {
     /// Returns whether the target node of a move can still accept the new replica.
     fn target_can_accept(&self, active_move: &Move) -> bool {
         let Some(location) = active_move.add else { return true };
-        let active = self.cluster.members().get(&location.node).is_some_and(|member| member.state == MemberState::Active);
+        let active =
+            self.cluster.members().get(&location.node).is_some_and(|member| member.state == MemberState::Active);
         let report = self.reports.get(&location.node);
         let full = active_move.shard != ShardId::METADATA && report.is_some_and(|report| !report.has_room);
         active && !full && !self.is_dead(active_move.shard, location)
@@ -169,9 +182,9 @@ fn stage(active_move: &Move, led: Option<&LeaderReport>) -> MoveStage {
 
 #[cfg(test)]
 mod tests {
-    use millpond::cluster::{CommandOutcome, ClusterMember, cluster_id};
+    use millpond::cluster::{ClusterMember, CommandOutcome, cluster_id};
     use millpond::entry::Members;
-    use millpond::id::{Index, ReplicaId, DataDirId};
+    use millpond::id::{DataDirId, Index, ReplicaId};
     use millpond::placement::{MoveReason, plan_initial};
 
     use super::super::report::FollowerReport;
@@ -187,8 +200,9 @@ mod tests {
     /// Returns a cluster of four nodes with two shards of three replicas each.
     fn cluster() -> ClusterState {
         let data_dirs: BTreeMap<NodeId, DataDirId> = (1..=4).map(|n| (NodeId(n), DataDirId(u128::from(n)))).collect();
-        let member =
-            |(node, data_dir): (&NodeId, &DataDirId)| (*node, ClusterMember::new(*data_dir, format!("node-{node}:1"), String::new()));
+        let member = |(node, data_dir): (&NodeId, &DataDirId)| {
+            (*node, ClusterMember::new(*data_dir, format!("node-{node}:1"), String::new()))
+        };
         let members = data_dirs.iter().map(member).collect();
         let mut cluster = ClusterState::default();
         let form = ClusterCommand::Form { cluster: cluster_id(&data_dirs), members, highest_replica: ReplicaId(4) };
@@ -256,11 +270,15 @@ mod tests {
         let lost = *cluster.placement(ShardId(0)).unwrap().replicas.keys().last().unwrap();
         for (gone, moves) in [(Duration::from_secs(4), false), (GRACE, true)] {
             let gone = BTreeMap::from([(lost, gone)]);
-            let facts = MovePlanner { cluster: &cluster, reports: &borrow_reports(&reports), unreachable_for: &gone, grace: GRACE };
+            let facts = MovePlanner {
+                cluster: &cluster,
+                reports: &borrow_reports(&reports),
+                unreachable_for: &gone,
+                grace: GRACE,
+            };
             let begun = facts.begin_commands(false);
             assert_eq!(!begun.is_empty(), moves, "{begun:?}");
-            let from =
-                |command: &ClusterCommand| matches!(command, ClusterCommand::BeginMove { remove, .. } if *remove == Some(lost));
+            let from = |command: &ClusterCommand| matches!(command, ClusterCommand::BeginMove { remove, .. } if *remove == Some(lost));
             assert!(begun.iter().all(from), "{begun:?}");
         }
         let silent = BTreeMap::new();
@@ -282,7 +300,8 @@ mod tests {
         let joining = cluster.moves()[&shard].add.unwrap().replica;
         let evaluate = |cluster: &ClusterState, reports: &BTreeMap<NodeId, NodeReport>| {
             let gone = BTreeMap::new();
-            let facts = MovePlanner { cluster, reports: &borrow_reports(reports), unreachable_for: &gone, grace: GRACE };
+            let facts =
+                MovePlanner { cluster, reports: &borrow_reports(reports), unreachable_for: &gone, grace: GRACE };
             (facts.stages()[&id].clone(), facts.advance_commands())
         };
         let report = |led: LeaderReport| NodeReport { has_room: true, led: vec![led], ..NodeReport::default() };
@@ -302,7 +321,10 @@ mod tests {
         follows.peers.iter_mut().filter(|peer| peer.replica == joining).for_each(caught_up);
         reports.insert(NodeId(2), report(follows.clone()));
         let (stage, message) = evaluate(&cluster, &reports);
-        assert_eq!((stage, message), (MoveStage::CatchingUp { matched: 9, committed: 10 }, vec![ClusterCommand::ConfirmMove { id }]));
+        assert_eq!(
+            (stage, message),
+            (MoveStage::CatchingUp { matched: 9, committed: 10 }, vec![ClusterCommand::ConfirmMove { id }])
+        );
 
         apply(&mut cluster, &ClusterCommand::ConfirmMove { id });
         assert_eq!(evaluate(&cluster, &reports), (MoveStage::ChangingMembers, vec![]));
@@ -332,7 +354,11 @@ mod tests {
             (facts.stages()[&id].clone(), facts.advance_commands())
         };
         let soon = Duration::from_secs(4);
-        assert_eq!(evaluate(&cluster, &led, soon).1, [ClusterCommand::ConfirmMove { id }], "the replica was recently active");
+        assert_eq!(
+            evaluate(&cluster, &led, soon).1,
+            [ClusterCommand::ConfirmMove { id }],
+            "the replica was recently active"
+        );
         for peer in led.peers.iter_mut().filter(|peer| peer.replica == dead) {
             (peer.active, peer.caught_up) = (false, false);
         }

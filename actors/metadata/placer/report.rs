@@ -13,8 +13,8 @@ use millpond::id::{Index, NodeId, ReplicaId, ShardId};
 use millpond_api::tree::ActorState;
 use serde::{Deserialize, Serialize};
 
-use crate::state::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
 use crate::context::NodeContext;
+use crate::state::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {
@@ -71,17 +71,21 @@ pub struct FollowerReport {
 impl NodeReport {
     /// Builds the current report of this node.
     pub fn of(context: &NodeContext) -> Self {
-        let statuses: Vec<ReplicaReport> =
-            context.state.shards().statuses().into_iter().chain(context.state.shards().status(ShardId::METADATA)).collect();
+        let statuses: Vec<ReplicaReport> = context
+            .state
+            .shards()
+            .statuses()
+            .into_iter()
+            .chain(context.state.shards().status(ShardId::METADATA))
+            .collect();
         let given_up = |status: &ReplicaReport| {
             let down = context.state.shards().replica(status.shard)?.record().state() == ActorState::Down;
             Some((status.shard, status.replica.filter(|_| down && status.phase == LocalReplicaPhase::Down)?))
         };
-        let state = context
-            .state
-            .freshness()
-            .last_confirmation()
-            .map(|last| StateFreshness { applied: context.state.cluster().borrow().applied(), age: last.as_of.elapsed() });
+        let state = context.state.freshness().last_confirmation().map(|last| StateFreshness {
+            applied: context.state.cluster().borrow().applied(),
+            age: last.as_of.elapsed(),
+        });
         Self {
             state,
             has_room: context.state.disk().check_space().is_ok(),

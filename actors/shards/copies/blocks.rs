@@ -6,14 +6,14 @@
 use bytes::Bytes;
 use millpond::id::{NodeId, Offset, ShardId};
 use millpond::limits;
-use millpond::transfer::wire::{BlockResponse, BlockRequest, TransferRefusal};
+use millpond::transfer::wire::{BlockRequest, BlockResponse, TransferRefusal};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::source;
-use crate::links::{RpcResponder, CallError, Fault, Method};
-use crate::messages::ReplicaMessage;
 use crate::context::NodeContext;
+use crate::links::{CallError, Fault, Method, RpcResponder};
+use crate::messages::ReplicaMessage;
 use crate::supervision::SelfRef;
 
 /// The unverified blocks of a segment.
@@ -70,7 +70,12 @@ pub async fn fetch(
 }
 
 /// Requests one block, and polls while the leader is still writing the segment.
-async fn request_block(context: &NodeContext, leader: NodeId, request: BlockRequest, waiting: &SelfRef<ReplicaMessage>) -> Option<BlockResponse> {
+async fn request_block(
+    context: &NodeContext,
+    leader: NodeId,
+    request: BlockRequest,
+    waiting: &SelfRef<ReplicaMessage>,
+) -> Option<BlockResponse> {
     while waiting.is_current() {
         let why = match context.links.call(leader, Method::Block, request.encode(), limits::FETCHED_WITHIN).await {
             Ok(answer) => match BlockResponse::decode(&answer) {

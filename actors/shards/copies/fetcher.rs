@@ -12,16 +12,16 @@ use bytes::Bytes;
 use millpond::id::{Index, NodeId, ShardId};
 use millpond::limits;
 use millpond::storage::snapshot_transfer::{self, InstalledSnapshot};
-use millpond::transfer::wire::{ChunkRequest, SnapshotManifest, ManifestRequest, TransferRefusal};
+use millpond::transfer::wire::{ChunkRequest, ManifestRequest, SnapshotManifest, TransferRefusal};
 use millpond::transfer::{Effect, Event, FetchFailure, SnapshotTransfer};
 use millpond_api::moves::TransferKind;
 use tokio::sync::OwnedSemaphorePermit;
 
+use crate::context::NodeContext;
+use crate::context::group_dir::GroupDir;
+use crate::context::progress::TransferProgress;
 use crate::links::{CallError, FaultCode, Method};
 use crate::shards::metrics::TransferMetrics;
-use crate::context::NodeContext;
-use crate::context::progress::TransferProgress;
-use crate::context::group_dir::GroupDir;
 use crate::supervision::{Actor, ActorError, Address, ChildSpec, SelfRef};
 
 #[derive(Debug)]
@@ -196,7 +196,8 @@ impl FetcherState {
     fn start(&mut self, request: FetchRequest) {
         self.number += 1;
         let fetch = SnapshotTransfer::new(self.arguments.shard, request.at_least, request.sources.clone());
-        let progress_report = self.arguments.context.transfers.progress().begin(self.arguments.shard, TransferKind::Snapshot);
+        let progress_report =
+            self.arguments.context.transfers.progress().begin(self.arguments.shard, TransferKind::Snapshot);
         self.running = Some(RunningFetch { request, fetch, progress_report, slot: None });
         self.myself.detail("copy", "waiting for a transfer slot");
         let (slots, myself) = (self.arguments.context.transfers.slots(), self.myself.clone());
@@ -250,7 +251,8 @@ impl FetcherState {
             }
             Effect::Checksum { ticket, name } => {
                 self.work(&self.arguments.parts, "verifying a downloaded file", move || {
-                    let outcome = snapshot_transfer::checksum_file(&*disk, shard, &name).map_err(|error| error.to_string());
+                    let outcome =
+                        snapshot_transfer::checksum_file(&*disk, shard, &name).map_err(|error| error.to_string());
                     Event::Checksummed { ticket, outcome }
                 });
             }
@@ -273,10 +275,13 @@ impl FetcherState {
 
     fn request_manifest(&self, ticket: u64, source: NodeId) {
         let body = ManifestRequest { shard: self.arguments.shard, keep: true }.encode();
-        let call = self.arguments.context.links.call(source, Method::Manifest, body, limits::TRANSFER_MANIFEST_DEADLINE);
+        let call =
+            self.arguments.context.links.call(source, Method::Manifest, body, limits::TRANSFER_MANIFEST_DEADLINE);
         let (myself, number) = (self.myself.clone(), self.number);
         tokio::spawn(async move {
-            let read = |bytes: Bytes| SnapshotManifest::decode(&bytes).map_err(|error| FetchFailure::Unusable(error.to_string()));
+            let read = |bytes: Bytes| {
+                SnapshotManifest::decode(&bytes).map_err(|error| FetchFailure::Unusable(error.to_string()))
+            };
             let outcome = call.await.map_err(failure).and_then(read);
             // The response is not needed if this incarnation has stopped.
             let _ = myself.cast(FetcherMessage::IoEnded { number, event: Event::Manifest { ticket, outcome } });

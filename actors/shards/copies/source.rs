@@ -7,15 +7,15 @@
 use bytes::Bytes;
 use millpond::id::{NodeId, ShardId};
 use millpond::limits;
-use millpond::storage::snapshot_transfer;
 use millpond::storage::snapshot::SnapshotError;
-use millpond::transfer::wire::{ChunkRequest, SnapshotManifest, ManifestRequest, TransferRefusal};
+use millpond::storage::snapshot_transfer;
+use millpond::transfer::wire::{ChunkRequest, ManifestRequest, SnapshotManifest, TransferRefusal};
 use millpond::transfer::{LeasePurpose, TransferError};
 
-use crate::env::Pool;
-use crate::links::{RpcResponder, Fault, FaultCode};
-use crate::shards::metrics::TransferMetrics;
 use crate::context::NodeContext;
+use crate::env::Pool;
+use crate::links::{Fault, FaultCode, RpcResponder};
+use crate::shards::metrics::TransferMetrics;
 
 /// The number of attempts to lease the newest snapshot, which a newer one may replace at any time.
 const LEASE_ATTEMPTS_MAX: u32 = 3;
@@ -45,7 +45,11 @@ pub fn chunk(context: &NodeContext, from: NodeId, body: Bytes, answer: RpcRespon
     }
 }
 
-pub(super) fn run(context: &NodeContext, answer: RpcResponder, work: impl FnOnce() -> Result<Bytes, TransferRefusal> + Send + 'static) {
+pub(super) fn run(
+    context: &NodeContext,
+    answer: RpcResponder,
+    work: impl FnOnce() -> Result<Bytes, TransferRefusal> + Send + 'static,
+) {
     let Ok(permit) = context.transfers.reads().try_acquire_owned() else {
         answer.send(Err(Fault::of(FaultCode::Overloaded)));
         return;
@@ -60,22 +64,31 @@ pub(super) fn run(context: &NodeContext, answer: RpcResponder, work: impl FnOnce
 
 fn read_manifest(context: &NodeContext, from: NodeId, body: &[u8]) -> Result<Bytes, TransferRefusal> {
     let ManifestRequest { shard, keep } = ManifestRequest::decode(body).map_err(unreadable)?;
-    let manifest = if keep { newest(context, from, LeasePurpose::Replica, shard)? } else { unleased_manifest(context, shard)? };
+    let manifest =
+        if keep { newest(context, from, LeasePurpose::Replica, shard)? } else { unleased_manifest(context, shard)? };
     Ok(manifest.encode())
 }
 
 /// Returns the manifest of a group's newest snapshot without a lease, so its files may be deleted at any time. Blocking.
 fn unleased_manifest(context: &NodeContext, shard: ShardId) -> Result<SnapshotManifest, TransferRefusal> {
-    let newest = snapshot_transfer::describe_newest(&*context.env.disk, shard).map_err(failed)?.ok_or(TransferRefusal::NoSnapshot)?;
+    let newest = snapshot_transfer::describe_newest(&*context.env.disk, shard)
+        .map_err(failed)?
+        .ok_or(TransferRefusal::NoSnapshot)?;
     let (bytes, hash) = (newest.file.bytes, newest.file.hash);
     Ok(SnapshotManifest { lease: 0, position: newest.position, bytes, hash, segments: newest.segments })
 }
 
 /// Returns the manifest of a group's newest snapshot and leases its files to a node. Blocking.
-pub fn newest(context: &NodeContext, from: NodeId, purpose: LeasePurpose, shard: ShardId) -> Result<SnapshotManifest, TransferRefusal> {
+pub fn newest(
+    context: &NodeContext,
+    from: NodeId,
+    purpose: LeasePurpose,
+    shard: ShardId,
+) -> Result<SnapshotManifest, TransferRefusal> {
     let (disk, transfers) = (&*context.env.disk, &context.transfers);
     for _ in 0..LEASE_ATTEMPTS_MAX {
-        let newest = snapshot_transfer::describe_newest(disk, shard).map_err(failed)?.ok_or(TransferRefusal::NoSnapshot)?;
+        let newest =
+            snapshot_transfer::describe_newest(disk, shard).map_err(failed)?.ok_or(TransferRefusal::NoSnapshot)?;
         let (position, segments) = (newest.position, newest.segments);
         if segments.len() > limits::TRANSFER_SEGMENTS_MAX {
             return Err(TransferRefusal::Failed(format!(
@@ -89,7 +102,13 @@ pub fn newest(context: &NodeContext, from: NodeId, purpose: LeasePurpose, shard:
         // A file may have been deleted before the lease was granted.
         if snapshot_transfer::all_files_exist(disk, shard, position.index, &segments).map_err(failed)? {
             tracing::info!(%shard, node = from.0, index = position.index.0, "serving a snapshot to another node");
-            return Ok(SnapshotManifest { lease, position, bytes: newest.file.bytes, hash: newest.file.hash, segments });
+            return Ok(SnapshotManifest {
+                lease,
+                position,
+                bytes: newest.file.bytes,
+                hash: newest.file.hash,
+                segments,
+            });
         }
     }
     Err(TransferRefusal::Failed("files of the newest snapshot are missing".to_owned()))
@@ -97,7 +116,8 @@ pub fn newest(context: &NodeContext, from: NodeId, purpose: LeasePurpose, shard:
 
 fn read_chunk(context: &NodeContext, from: NodeId, body: &[u8]) -> Result<Bytes, TransferRefusal> {
     let too_long = || TransferRefusal::Failed("the requested chunk is too large".to_owned());
-    let read_leased_chunk = read_leased_chunk(context, from, ChunkRequest::decode(body).map_err(unreadable)?.ok_or_else(too_long)?)?;
+    let read_leased_chunk =
+        read_leased_chunk(context, from, ChunkRequest::decode(body).map_err(unreadable)?.ok_or_else(too_long)?)?;
     context.metrics.of::<TransferMetrics>().transferred("served", read_leased_chunk.len() as u64);
     Ok(read_leased_chunk)
 }
@@ -107,7 +127,8 @@ pub fn read_leased_chunk(context: &NodeContext, from: NodeId, request: ChunkRequ
     let now = context.transfers.now();
     let path = context.transfers.leases().renew(now, from, request.lease, request.shard, request.file);
     let path = path.ok_or(TransferRefusal::Gone)?;
-    let read_leased_chunk = snapshot_transfer::read_chunk(&*context.env.disk, &path, request.offset, request.length as usize);
+    let read_leased_chunk =
+        snapshot_transfer::read_chunk(&*context.env.disk, &path, request.offset, request.length as usize);
     read_leased_chunk.map_err(failed)?.ok_or(TransferRefusal::Gone)
 }
 

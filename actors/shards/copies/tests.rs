@@ -8,32 +8,32 @@ use std::time::Duration;
 use bytes::Bytes;
 use millpond::config::Config;
 use millpond::entry::{Position, SegmentMeta, ShardSnapshot};
-use millpond::id::{BootId, Index, NodeId, Offset, ShardId, DataDirId, Term};
+use millpond::id::{BootId, DataDirId, Index, NodeId, Offset, ShardId, Term};
 use millpond::label::Labels;
 use millpond::limits;
 use millpond::link::Method;
 use millpond::record::{Stream, Summary};
-use millpond::storage::snapshot_transfer::{self, InstalledSnapshot};
 use millpond::storage::lossy::LossyDisk;
 use millpond::storage::segment::{self, Segment, SegmentWriter};
 use millpond::storage::snapshot;
-use millpond::transfer::wire::{SnapshotManifest, ManifestRequest};
+use millpond::storage::snapshot_transfer::{self, InstalledSnapshot};
+use millpond::transfer::wire::{ManifestRequest, SnapshotManifest};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 
 use super::source;
-use crate::state::NodeState;
-use crate::env::knobs::Knobs;
-use crate::env::{Env, Frame, InlineBlocking, PeerLink};
-use crate::host::system::{SystemClock, ProcessExit, SystemRandom};
-use crate::links::{RpcResponder, Inbound, Links, PeerState};
-use crate::shards::copies::fetcher::{FetchReply, FetcherMessage, fetcher_address, fetcher_spec};
-use crate::shards::snapshotter::{ObsoleteSegments, SnapshotterMessage};
-use crate::shards::snapshotter_spec;
 use crate::context::NodeContext;
 use crate::context::group_dir::{GroupDir, GroupDirs};
 use crate::context::memory::MemoryPools;
 use crate::context::transfers::Transfers;
+use crate::env::knobs::Knobs;
+use crate::env::{Env, Frame, InlineBlocking, PeerLink};
+use crate::host::system::{ProcessExit, SystemClock, SystemRandom};
+use crate::links::{Inbound, Links, PeerState, RpcResponder};
+use crate::shards::copies::fetcher::{FetchReply, FetcherMessage, fetcher_address, fetcher_spec};
+use crate::shards::snapshotter::{ObsoleteSegments, SnapshotterMessage};
+use crate::shards::snapshotter_spec;
+use crate::state::NodeState;
 use crate::supervision::{ChildSpec, ROOT, Root, SupervisorActor, TreeHandle, TreeIdentity, spawn_root};
 
 pub(crate) const SHARD: ShardId = ShardId(2);
@@ -107,7 +107,12 @@ pub(crate) struct Node {
     _root: Root,
 }
 
-async fn node(node: NodeId, peer: NodeId, wire: &Arc<MemoryNetwork>, actors: fn(&NodeContext) -> Vec<ChildSpec>) -> Node {
+async fn node(
+    node: NodeId,
+    peer: NodeId,
+    wire: &Arc<MemoryNetwork>,
+    actors: fn(&NodeContext) -> Vec<ChildSpec>,
+) -> Node {
     let identity = TreeIdentity { node, name: format!("node-{node}"), boot: BootId(1) };
     let tree = TreeHandle::new(identity, Arc::new(SystemClock), true);
     let (disk, transfers) = (LossyDisk::new(node.0), Transfers::new(BootId(1)));
@@ -174,7 +179,12 @@ pub(crate) fn write_snapshot(disk: &LossyDisk, index: u64, segments: &[usize]) -
 }
 
 /// Like `store`, but gives every segment this digest.
-pub(crate) fn write_snapshot_with_digest(disk: &LossyDisk, index: u64, segments: &[usize], digest: u128) -> Vec<SegmentMeta> {
+pub(crate) fn write_snapshot_with_digest(
+    disk: &LossyDisk,
+    index: u64,
+    segments: &[usize],
+    digest: u128,
+) -> Vec<SegmentMeta> {
     let seal = |(at, bytes): (u64, &usize)| {
         let mut writer = SegmentWriter::create(disk, SHARD, Offset(at)).unwrap();
         let summary =

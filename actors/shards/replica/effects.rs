@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use millpond::class::ErrorClass;
-use millpond::consensus::{CommittedEntry, Effect, Event, PeerState, PeerStatus, ReadIndexError, ProposalError};
+use millpond::consensus::{CommittedEntry, Effect, Event, PeerState, PeerStatus, ProposalError, ReadIndexError};
 use millpond::entry::EntryKind;
 use millpond::id::{Index, Offset, ReplicaId};
 use millpond::shard::lifecycle::Event as LifecycleEvent;
@@ -12,12 +12,12 @@ use millpond::storage::wal::RaftLogOp;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::ReplicaState;
-use crate::state::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
-use crate::wal_writer::WalWriterMessage;
-use crate::state_machine::{ApplyResult, StateMachine};
 use crate::messages::ReadRefusal;
 use crate::messages::append::AppendOutcome;
+use crate::state::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
+use crate::state_machine::{ApplyResult, StateMachine};
 use crate::supervision::ActorError;
+use crate::wal_writer::WalWriterMessage;
 
 impl ReplicaState {
     /// Steps Raft and carries out the effects. Entries are applied synchronously, and the result is fed back as the next event.
@@ -150,7 +150,8 @@ impl ReplicaState {
             name: "entry_applied", node = self.arguments.env.node.0, shard = %self.arguments.group.shard, index = committed.index.0,
             term = committed.term.0, sum = xxh3_64(&committed.payload), "applied"
         );
-        let state_machine = self.state_machine.as_mut().expect("entries are committed only after the snapshot is loaded");
+        let state_machine =
+            self.state_machine.as_mut().expect("entries are committed only after the snapshot is loaded");
         // A membership change is applied as an empty entry. It must still advance the applied index, which reads wait for.
         let payload = match committed.kind {
             EntryKind::Normal => committed.payload,

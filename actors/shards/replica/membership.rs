@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use millpond::cluster::{GroupView, MembershipStep};
-use millpond::consensus::{MembershipChange, Event, PeerState, PeerStatus, Role};
+use millpond::consensus::{Event, MembershipChange, PeerState, PeerStatus, Role};
 use millpond::id::{Index, ReplicaId, ShardId};
 use millpond::limits;
 
@@ -19,7 +19,8 @@ impl ReplicaState {
         let Some(core) = self.core.as_ref().filter(|core| core.role() == Role::Leader) else { return Ok(()) };
         let cluster = self.arguments.node_state.cluster().borrow().clone();
         let (leader, caught_up) = (core.id(), self.caught_up());
-        let group = GroupView { shard: self.arguments.group.shard, leader, members: core.members(), caught_up: &caught_up };
+        let group =
+            GroupView { shard: self.arguments.group.shard, leader, members: core.members(), caught_up: &caught_up };
         let change = match cluster.next_step(group) {
             MembershipStep::Idle => return Ok(()),
             MembershipStep::TransferLeadership => return self.hand_over(&caught_up),
@@ -51,7 +52,8 @@ impl ReplicaState {
         let able = |peer: &&PeerStatus| {
             // The metadata group must keep working on nodes with full disks.
             let metadata = self.arguments.group.shard == ShardId::METADATA;
-            let fit = metadata || self.node_of(peer.id).is_some_and(|node| self.arguments.node_state.peers().may_lead(node));
+            let fit =
+                metadata || self.node_of(peer.id).is_some_and(|node| self.arguments.node_state.peers().may_lead(node));
             caught_up.contains(&peer.id) && !peer.learner && fit
         };
         let peers = core.peers();

@@ -5,21 +5,21 @@
 //! when it has both. A restart loses only the unanswered requests, because the next incarnation reads the same snapshot and log.
 
 mod effects;
-mod snapshot_fetch;
-mod segments;
 mod membership;
+mod segments;
+mod snapshot_fetch;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::consensus::{Effect, Event, RaftMessage, PeerStatus};
+use millpond::compaction;
+use millpond::consensus::{Effect, Event, PeerStatus, RaftMessage};
 use millpond::consensus::{Replica as Core, ReplicaOptions, Role, hard_state_after_snapshot};
 use millpond::entry::{Members, RecoveredRaftLog};
 use millpond::id::{Incarnation, Index, NodeId, ReplicaId, ShardId};
 use millpond::limits;
-use millpond::compaction;
 use millpond::query::ShardView;
 use millpond::retention::RetentionPolicy;
 use millpond::shard::Command;
@@ -29,12 +29,10 @@ use ractor::RpcReplyPort;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-use crate::state::heads::{ThrottleDecision, HeadLimits, HeadTotals, WriteThrottle};
-use crate::state::{NodeState, LocalReplicaPhase, ReplicaReport};
+use crate::context::group_dir::GroupDir;
+use crate::context::transfers::Transfers;
 use crate::env::{Env, Pool};
 use crate::links::Links;
-use crate::wal_writer::WalWriterMessage;
-use crate::state_machine::{StateMachine, RestoredSnapshot};
 use crate::messages::append::{AppendOutcome, AppendReply};
 use crate::messages::{ReadRefusal, ReplicaMessage};
 use crate::shards::GroupConfig;
@@ -42,9 +40,11 @@ use crate::shards::copies::fetcher::FetcherMessage;
 use crate::shards::metrics::ShardMetrics;
 use crate::shards::sealer::SealerMessage;
 use crate::shards::snapshotter::SnapshotterMessage;
-use crate::context::group_dir::GroupDir;
-use crate::context::transfers::Transfers;
+use crate::state::heads::{HeadLimits, HeadTotals, ThrottleDecision, WriteThrottle};
+use crate::state::{LocalReplicaPhase, NodeState, ReplicaReport};
+use crate::state_machine::{RestoredSnapshot, StateMachine};
 use crate::supervision::{Actor, ActorError, Address, SelfRef};
+use crate::wal_writer::WalWriterMessage;
 
 #[derive(Debug)]
 pub struct ReplicaActor;
@@ -235,7 +235,12 @@ impl ReplicaState {
                 Ok(())
             }
             ReplicaMessage::SnapshotRepaired => {
-                if self.core.is_none() && self.state_machine.as_ref().is_some_and(|state_machine| state_machine.has_corrupt_newer_snapshot()) {
+                if self.core.is_none()
+                    && self
+                        .state_machine
+                        .as_ref()
+                        .is_some_and(|state_machine| state_machine.has_corrupt_newer_snapshot())
+                {
                     self.myself.renew("restarting from a repaired snapshot");
                 }
                 Ok(())
@@ -249,12 +254,16 @@ impl ReplicaState {
         let ReplicaArguments { env, group, dir, .. } = &self.arguments;
         let (disk, shard) = (Arc::clone(&env.disk), group.shard);
         dir.run(env, Pool::Files, &self.myself, "reading the snapshot", move || {
-            let restored = StateMachine::restore(&disk, shard).map(|(state_machine, origin)| (Box::new(state_machine), origin));
+            let restored =
+                StateMachine::restore(&disk, shard).map(|(state_machine, origin)| (Box::new(state_machine), origin));
             ReplicaMessage::Restored(restored.map_err(|error| error.to_string()))
         });
     }
 
-    fn restored(&mut self, outcome: Result<(Box<StateMachine>, Option<RestoredSnapshot>), String>) -> Result<(), ActorError> {
+    fn restored(
+        &mut self,
+        outcome: Result<(Box<StateMachine>, Option<RestoredSnapshot>), String>,
+    ) -> Result<(), ActorError> {
         let (state_machine, origin) = outcome.map_err(|error| format!("cannot read the snapshot: {error}"))?;
         if let StateMachine::Metadata(metadata) = &*state_machine {
             self.arguments.node_state.cluster().publish(Arc::clone(metadata.cluster()));
@@ -275,10 +284,9 @@ impl ReplicaState {
             return Ok(());
         }
         let state_machine = self.state_machine.as_ref().expect("the Raft log is opened after the snapshot is loaded");
-        let behind = self
-            .restored_from
-            .as_ref()
-            .and_then(|RestoredSnapshot { position, .. }| Some((*position, hard_state_after_snapshot(&recovered, *position)?)));
+        let behind = self.restored_from.as_ref().and_then(|RestoredSnapshot { position, .. }| {
+            Some((*position, hard_state_after_snapshot(&recovered, *position)?))
+        });
         if let Some((at, hard_state)) = behind {
             // The snapshot was fetched from a peer and is ahead of the Raft log. Reset the log to it, then open the log again.
             return self.persist(0, RaftLogOp::Install { at, hard_state });
@@ -287,7 +295,10 @@ impl ReplicaState {
         let options = ReplicaOptions {
             shard: *shard,
             id: *id,
-            members: self.restored_from.as_ref().map_or_else(|| initial_members.clone(), |origin| origin.members.clone()),
+            members: self
+                .restored_from
+                .as_ref()
+                .map_or_else(|| initial_members.clone(), |origin| origin.members.clone()),
             boot: self.arguments.env.boot,
             incarnation,
             seed: self.arguments.env.random.next_u64(),
@@ -395,7 +406,8 @@ impl ReplicaState {
             return self.propose(payload, reply);
         };
         let ReplicaArguments { node_state, head_limits, .. } = &self.arguments;
-        let (bytes, own) = (Command::raw_bytes(&payload).max(payload.len() as u64), head_limits.weighted_size(state_machine.head()));
+        let (bytes, own) =
+            (Command::raw_bytes(&payload).max(payload.len() as u64), head_limits.weighted_size(state_machine.head()));
         let peer_excess = node_state.peers().max_pressure(self.locations.values().copied()).excess;
         let heads = HeadTotals { peer_excess, ..node_state.shards().heads(head_limits) };
         match self.throttle.admit(Instant::now(), bytes, own, heads, *head_limits) {
@@ -446,7 +458,11 @@ impl ReplicaState {
         self.advance(Event::Propose { ticket, payload })
     }
 
-    fn read(&mut self, linearizable: bool, reply: RpcReplyPort<Result<ShardView, ReadRefusal>>) -> Result<(), ActorError> {
+    fn read(
+        &mut self,
+        linearizable: bool,
+        reply: RpcReplyPort<Result<ShardView, ReadRefusal>>,
+    ) -> Result<(), ActorError> {
         let (Some(core), Some(state_machine)) = (&self.core, &self.state_machine) else {
             let _ = reply.send(Err(ReadRefusal::Recovering));
             return Ok(());

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millpond::consensus::{Event as RaftEvent, Replica as Core, Role};
-use millpond::id::{Index, ClusterVersion, NodeId, Offset, ReplicaId};
+use millpond::id::{ClusterVersion, Index, NodeId, Offset, ReplicaId};
 use millpond::shard::lifecycle::{
     CompactionOutcome, Effect, Event, LifecycleContext, ReplicaProgress, SealStage, SegmentStatus,
 };
@@ -19,11 +19,11 @@ use millpond::transfer::wire::TransferRefusal;
 use tokio::time::Instant;
 
 use super::{ReplicaArguments, ReplicaState};
-use crate::state_machine::{StateMachine, StateMachineError, SealWork, WrittenSegments};
 use crate::messages::ReplicaMessage;
 use crate::messages::append::AppendReply;
 use crate::shards::sealer::{SealResultCache, SealerJob, SealerMessage};
 use crate::shards::snapshotter::SnapshotterMessage;
+use crate::state_machine::{SealWork, StateMachine, StateMachineError, WrittenSegments};
 use crate::supervision::ActorError;
 
 /// The input and output of a seal that is applied but not yet durable.
@@ -74,7 +74,8 @@ impl LifecycleContext for ReplicaContext<'_> {
 
     fn has_disk_space(&self) -> bool {
         let node_state = &self.arguments.node_state;
-        node_state.disk().check_space().is_ok() && self.locations.values().all(|node| node_state.peers().may_lead(*node))
+        node_state.disk().check_space().is_ok()
+            && self.locations.values().all(|node| node_state.peers().may_lead(*node))
     }
 
     fn has_memory_pressure(&self) -> bool {
@@ -188,7 +189,8 @@ impl ReplicaState {
     /// Sends the oldest seal to the worker for `stage`. Returns false if that worker is not running.
     fn dispatch_seal(&mut self, stage: SealStage) -> bool {
         let leader = self.leader().filter(|leader| *leader != self.arguments.env.node);
-        let (Some(seal), Some(state_machine), Some(core)) = (self.seals.front(), &mut self.state_machine, &self.core) else {
+        let (Some(seal), Some(state_machine), Some(core)) = (self.seals.front(), &mut self.state_machine, &self.core)
+        else {
             return false;
         };
         let (work, reply) = (Arc::clone(&seal.work), self.myself.clone());
@@ -213,8 +215,11 @@ impl ReplicaState {
     }
 
     pub(super) fn seal_applied(&mut self, job: Arc<SealJob>) -> Result<(), ActorError> {
-        let event =
-            Event::SealApplied { through: job.position().index, hold: job.hold(), compacts: job.compaction().is_some() };
+        let event = Event::SealApplied {
+            through: job.position().index,
+            hold: job.hold(),
+            compacts: job.compaction().is_some(),
+        };
         self.seals.push_back(SealData::new(Arc::new(SealWork::Shard(job))));
         self.step_lifecycle(event)
     }
@@ -230,7 +235,8 @@ impl ReplicaState {
             Ok(written) => seal.written = Some(written),
             Err(error) => return self.write_failed(through, SealStage::Segment, &error),
         }
-        seal.compaction_inputs = self.state_machine.as_ref().and_then(|state_machine| state_machine.compaction_inputs(&seal.work));
+        seal.compaction_inputs =
+            self.state_machine.as_ref().and_then(|state_machine| state_machine.compaction_inputs(&seal.work));
         let compact = seal.compaction_inputs.is_some();
         self.step_lifecycle(Event::SegmentWritten { through, compact })
     }
@@ -275,7 +281,9 @@ impl ReplicaState {
         let leads = self.core.as_ref().is_some_and(|core| core.role() == Role::Leader);
         let of_seal = |seal: &SealData| {
             let names = [seal.work.head(), seal.work.compaction()].contains(&Some(offsets));
-            names.then(|| seal.done.segment(offsets).ok_or(if leads { TransferRefusal::Busy } else { TransferRefusal::Gone }))
+            names.then(|| {
+                seal.done.segment(offsets).ok_or(if leads { TransferRefusal::Busy } else { TransferRefusal::Gone })
+            })
         };
         let registered = self.state_machine.as_ref().and_then(|state_machine| state_machine.segment(offsets));
         registered.map(Ok).or_else(|| self.seals.iter().find_map(of_seal)).unwrap_or(Err(TransferRefusal::Gone))

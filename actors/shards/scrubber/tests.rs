@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use millpond::cluster::{ClusterState, ClusterCommand, ClusterMember, cluster_id};
-use millpond::id::{ReplicaId, DataDirId};
+use millpond::cluster::{ClusterCommand, ClusterMember, ClusterState, cluster_id};
+use millpond::id::{DataDirId, ReplicaId};
 use millpond::placement::plan_initial;
 use millpond::storage::disk::OpenMode;
 use millpond::storage::segment::{self, SegmentWriter};
@@ -12,7 +12,9 @@ use tokio::time::timeout;
 
 use super::*;
 use crate::shards::copies::fetcher::fetcher_spec;
-use crate::shards::copies::tests::{Node, SHARD, SOURCE, TARGET, pair_of, write_snapshot, write_snapshot_with_digest, verified_snapshot_index};
+use crate::shards::copies::tests::{
+    Node, SHARD, SOURCE, TARGET, pair_of, verified_snapshot_index, write_snapshot, write_snapshot_with_digest,
+};
 use crate::supervision::RestartPolicy;
 
 /// A stub replica that records the messages it receives.
@@ -54,8 +56,9 @@ fn actors(context: &NodeContext) -> Vec<ChildSpec> {
 /// Returns two nodes whose cluster state places every shard on both.
 async fn pair() -> (Node, Node) {
     let (source, target) = pair_of(actors).await;
-    let member =
-        |node: NodeId| (node, ClusterMember::new(DataDirId(u128::from(node.0) + 9), format!("host-{node}:1"), String::new()));
+    let member = |node: NodeId| {
+        (node, ClusterMember::new(DataDirId(u128::from(node.0) + 9), format!("host-{node}:1"), String::new()))
+    };
     let members: BTreeMap<NodeId, ClusterMember> = [SOURCE, TARGET].map(member).into();
     let cluster = cluster_id(&members.iter().map(|(node, member)| (*node, member.store)).collect());
     let mut state = ClusterState::default();

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::Args as ClapArgs;
-use millpond_simulations::fuzz::{Finding, Fuzzer, THREAD, FuzzTarget, InputResult};
+use millpond_simulations::fuzz::{Finding, FuzzTarget, Fuzzer, InputResult, THREAD};
 
 use report::FuzzReport;
 
@@ -148,10 +148,20 @@ struct FuzzRun {
 
 impl FuzzRun {
     fn new(args: &Args, fuzzer: Fuzzer, running: Arc<AtomicU64>) -> Result<Self> {
-        let (target, limits, out, findings_max) = (args.target, FuzzLimits::of(args), args.dir.out.clone(), args.findings);
+        let (target, limits, out, findings_max) =
+            (args.target, FuzzLimits::of(args), args.dir.out.clone(), args.findings);
         let now = out.join(format!("fuzz-{}.now", target.name()));
         let current_input_file = File::create(&now).with_context(|| format!("creating {}", now.display()))?;
-        Ok(Self { target, limits, fuzzer, out, findings_max, running, current_input_file, report: FuzzReport::new(target) })
+        Ok(Self {
+            target,
+            limits,
+            fuzzer,
+            out,
+            findings_max,
+            running,
+            current_input_file,
+            report: FuzzReport::new(target),
+        })
     }
 
     fn all(mut self) -> Result<FuzzReport> {

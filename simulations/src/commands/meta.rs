@@ -11,8 +11,8 @@ use clap::Args as ClapArgs;
 use millpond_simulations::case::Case;
 use millpond_simulations::generator;
 
-use super::{OutputDirArgs, NodesArgs};
-use crate::children::{ChildrenArgs, ChildExit, RunStatus};
+use super::{NodesArgs, OutputDirArgs};
+use crate::children::{ChildExit, ChildrenArgs, RunStatus};
 use crate::failure;
 
 /// Check determinism: run each seed in two processes and compare the traces byte by byte
@@ -88,15 +88,19 @@ fn run_twice(args: &Args, case: &Case) -> Result<Comparison> {
         }
     }
     let ([first, second], [ChildExit::Finished(one), ChildExit::Finished(other)]) = (&paths, endings.as_slice()) else {
-        let failed =
-            endings.iter().find(|ending| !matches!(ending, ChildExit::Finished(_))).expect("one of the runs has no report");
+        let failed = endings
+            .iter()
+            .find(|ending| !matches!(ending, ChildExit::Finished(_)))
+            .expect("one of the runs has no report");
         return Ok(Comparison::Differ(failure::describe(case, failed, &failure::run_command(case))));
     };
     if let Some(difference) = difference(first, second)? {
         return Ok(Comparison::Differ(difference));
     }
     if one.report != other.report {
-        return Ok(Comparison::Differ(format!("the traces are identical, but the reports differ:\n  {one:?}\n  {other:?}")));
+        return Ok(Comparison::Differ(format!(
+            "the traces are identical, but the reports differ:\n  {one:?}\n  {other:?}"
+        )));
     }
     paths.iter().try_for_each(|path| fs::remove_file(path).with_context(|| format!("removing {}", path.display())))?;
     Ok(Comparison::Identical { verdict: endings[0].verdict() })
@@ -150,7 +154,10 @@ mod tests {
         let trace = file("a", "one\ntwo\nthree\n");
         assert_eq!(difference(&trace, &file("b", "one\ntwo\nthree\n")).unwrap(), None);
         let message = difference(&trace, &file("c", "one\nzwei\nthree\n")).unwrap().unwrap();
-        assert!(message.starts_with("line 2 differs\n") && message.contains("    two\n") && message.ends_with("zwei"), "{message}");
+        assert!(
+            message.starts_with("line 2 differs\n") && message.contains("    two\n") && message.ends_with("zwei"),
+            "{message}"
+        );
         let message = difference(&file("d", "one\ntwo\n"), &trace).unwrap().unwrap();
         assert!(message.starts_with("line 3 differs\n") && message.contains("(end of file)"), "{message}");
     }

@@ -15,7 +15,7 @@ use crate::children::{ChildrenArgs, RunStatus};
 use crate::failure;
 
 #[cfg(debug_assertions)]
-use millpond::mutant::{NAMES, BLOCK_MUTANTS};
+use millpond::mutant::{BLOCK_MUTANTS, NAMES};
 /// Release builds have no mutants.
 #[cfg(not(debug_assertions))]
 const NAMES: &[&str] = &[];
@@ -182,9 +182,13 @@ impl MutantSearch<'_> {
             return Ok(*passes_without_mutant);
         }
         let case = generator::draw(seed, self.args.cluster.nodes);
-        let passes_without_mutant = self.args.children.run_child(&super::run_arguments(&case))?.verdict() == RunStatus::Passed;
+        let passes_without_mutant =
+            self.args.children.run_child(&super::run_arguments(&case))?.verdict() == RunStatus::Passed;
         if !passes_without_mutant {
-            eprintln!("seed {seed} is ignored because it also fails without a mutant ({})", failure::run_command(&case));
+            eprintln!(
+                "seed {seed} is ignored because it also fails without a mutant ({})",
+                failure::run_command(&case)
+            );
         }
         self.passes_without_mutant.insert(seed, passes_without_mutant);
         Ok(passes_without_mutant)

@@ -13,7 +13,7 @@ use millpond_simulations::shrink::{CandidateRunner, shrink};
 use tempfile::TempDir;
 
 use super::NodesArgs;
-use crate::children::{ChildrenArgs, ChildExit, RunStatus};
+use crate::children::{ChildExit, ChildrenArgs, RunStatus};
 use crate::failure;
 
 /// Minimize a failing case and save it as a plan
@@ -74,7 +74,8 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
         None => failure::save_plan(Path::new("target/simulations"), "shrunk-", &shrunk.case)?,
     };
     tell!("{}", failure::describe(&shrunk.case, &attempts.last, &failure::replay_command(&path)));
-    let state = if shrunk.is_minimal { "no smaller case fails" } else { "ran out of attempts, a smaller case may exist" };
+    let state =
+        if shrunk.is_minimal { "no smaller case fails" } else { "ran out of attempts, a smaller case may exist" };
     tell!("shrunk     {faults} faults to {} in {} attempts: {state}\n", shrunk.case.faults.len(), shrunk.attempts);
     Ok(ExitCode::SUCCESS)
 }
@@ -120,7 +121,11 @@ impl CandidateRunner for ChildRunner<'_> {
                     Ok(_) => {}
                     Err(error) => first_error = Some(error),
                 }
-                if found.is_some() || first_error.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+                if found.is_some() || first_error.is_some() {
+                    ControlFlow::Break(())
+                } else {
+                    ControlFlow::Continue(())
+                }
             },
         );
         first_error.map_or(Ok(()), Err)?;

@@ -13,8 +13,8 @@ use millpond_simulations::case::Case;
 use millpond_simulations::generator;
 use millpond_simulations::observe::COVERAGE_COUNTERS;
 
-use super::{OutputDirArgs, NodesArgs};
-use crate::children::{ChildrenArgs, ChildExit, RunStatus, children_cpu_time};
+use super::{NodesArgs, OutputDirArgs};
+use crate::children::{ChildExit, ChildrenArgs, RunStatus, children_cpu_time};
 use crate::failure;
 
 /// Run many seeds in parallel, each in its own process
@@ -75,11 +75,8 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     );
     bar.finish_and_clear();
     first_error.map_or(Ok(()), Err)?;
-    let spent = SweepCost {
-        cpu: children_cpu_time()?.saturating_sub(cpu),
-        wall: began.elapsed(),
-        jobs: args.children.jobs(),
-    };
+    let spent =
+        SweepCost { cpu: children_cpu_time()?.saturating_sub(cpu), wall: began.elapsed(), jobs: args.children.jobs() };
     tell!("{}", totals.summary(&args.seeds, args.cluster.nodes, &spent));
     for (case, ending) in totals.failures.values().take(args.show) {
         tell!("\n{}", failure::describe(case, ending, &failure::run_command(case)));

@@ -6,18 +6,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use memchr::memmem::Finder;
 use millpond::block::ids::IdMinimizers;
-use millpond::block::l1::{TokenizedRows, BlockEncoder, L1Block};
-use millpond::block::selection::RowSelection;
+use millpond::block::l1::{BlockEncoder, L1Block, TokenizedRows};
 use millpond::block::records::RecordReader;
 use millpond::block::rows::{Projection, Rows};
+use millpond::block::selection::RowSelection;
 use millpond::block::{BlockBytes, BlockError};
 use millpond::limits::BLOCK_RAW_BYTES;
-use millpond::query::ast::{FilterOp, LineFilter, FilterOperand, Stage};
+use millpond::query::ast::{FilterOp, FilterOperand, LineFilter, Stage};
 use millpond::query::filters::LineFilters;
 
 use super::mutator::{Mutator, varint};
 use super::scan::FieldGrouper;
-use super::{CurrentInput, TargetResult, lines, checksums};
+use super::{CurrentInput, TargetResult, checksums, lines};
 
 /// Number of column ids to choose from, including one that does not exist.
 const COLUMNS: usize = 41;
@@ -108,7 +108,8 @@ fn run_query_operations(mutator: &mut Mutator, records: &RecordReader, texts: &[
         let _ = records.read(&rows, Projection { lines: mutator.one_in(2), metadata: true });
     }
     let tells = |name: &str| name.len() != 1;
-    let mut sorter = FieldGrouper { streams: records.streams(), tells: &tells, skipped_value: &texts[0], classes: Vec::new() };
+    let mut sorter =
+        FieldGrouper { streams: records.streams(), tells: &tells, skipped_value: &texts[0], classes: Vec::new() };
     let _ = records.classify(&all, &mut sorter, &mut |_, _| {});
     let _ = records.count(&all, &mut sorter, &mut |_, _| {});
     let _ = records.minutes(&mut |_, _, _| {});

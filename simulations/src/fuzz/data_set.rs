@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use millpond::block::l0;
-use millpond::id::{Index, IdempotencyKey, ShardId, Term};
+use millpond::id::{IdempotencyKey, Index, ShardId, Term};
 use millpond::label::Labels;
 use millpond::limits::LINE_BYTES_MAX;
 use millpond::query::ShardView;
 use millpond::record::{Record, StreamRecords};
-use millpond::shard::{ShardApplyResult, Command, SealJob, Shard, ShardError, ShardOptions, SubBatch};
+use millpond::shard::{Command, SealJob, Shard, ShardApplyResult, ShardError, ShardOptions, SubBatch};
 use millpond::storage::lossy::LossyDisk;
 use millpond::storage::segment::{Segment, SegmentWriter};
 
@@ -329,7 +329,8 @@ fn view<'a>(disk: &LossyDisk, id: ShardId, batches: impl Iterator<Item = &'a Bat
         assert!(matches!(applied, Ok(ShardApplyResult::Batch(_))), "a batch was not applied: {applied:?}");
         if seals && batch.seal {
             index += 1;
-            let Ok(ShardApplyResult::Seal(job)) = shard.apply(Index(index), Term(1), &Command::encode_seal(Index(0))) else {
+            let Ok(ShardApplyResult::Seal(job)) = shard.apply(Index(index), Term(1), &Command::encode_seal(Index(0)))
+            else {
                 panic!("a seal command did not produce a seal job")
             };
             segments.push(Arc::new(sealed(disk, &job)));

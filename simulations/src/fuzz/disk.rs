@@ -11,11 +11,11 @@ use millpond::block::l1::L1Block;
 use millpond::block::rows::{Projection, Rows};
 use millpond::config::{ClusterFile, NodeFile};
 use millpond::entry::{Entry, EntryKind, HardState, Position, RecoveredRaftLog, SegmentMeta, segment_offsets};
-use millpond::id::{ClusterId, Index, IdempotencyKey, Offset, ReplicaId, ShardId, Term};
+use millpond::id::{ClusterId, IdempotencyKey, Index, Offset, ReplicaId, ShardId, Term};
 use millpond::query::ShardView;
 use millpond::query::plan::Query;
 use millpond::query::scan::Scan;
-use millpond::shard::{ShardApplyResult, Command, Shard, ShardError, ShardOptions, SubBatch};
+use millpond::shard::{Command, Shard, ShardApplyResult, ShardError, ShardOptions, SubBatch};
 use millpond::storage::disk::{Disk, OpenMode};
 use millpond::storage::lossy::LossyDisk;
 use millpond::storage::registry::Registry;
@@ -25,9 +25,9 @@ use millpond::storage::wal::{RaftLogOp, Wal, WalOptions};
 use millpond_actors::metadata::StoredIdentity;
 use millpond_actors::shards::local_replicas::LocalReplicas;
 
-use super::mutator::Mutator;
 use super::checksums;
 use super::data_set::{self, LENGTH, START, TENANT};
+use super::mutator::Mutator;
 use super::{CurrentInput, TargetResult};
 
 const SHARD: ShardId = ShardId(1);
@@ -156,7 +156,8 @@ impl DiskFixtures {
             shard.apply(Index(index), Term(1), &Command::encode_batch(&[sub])).expect("the batch is valid");
             batches.push(batch);
         }
-        let Ok(ShardApplyResult::Seal(job)) = shard.apply(Index(index + 1), Term(1), &Command::encode_seal(Index(0))) else {
+        let Ok(ShardApplyResult::Seal(job)) = shard.apply(Index(index + 1), Term(1), &Command::encode_seal(Index(0)))
+        else {
             panic!("a seal command did not produce a seal job")
         };
         let segment = data_set::sealed(&disk, &job);
@@ -218,7 +219,12 @@ fn manifest(meta: SegmentMeta) -> Vec<u8> {
     manifest.encode().to_vec()
 }
 
-pub(super) fn run(mutator: &mut Mutator, fixtures: &DiskFixtures, corpus: &[Vec<u8>], current_input: &mut CurrentInput) -> TargetResult {
+pub(super) fn run(
+    mutator: &mut Mutator,
+    fixtures: &DiskFixtures,
+    corpus: &[Vec<u8>],
+    current_input: &mut CurrentInput,
+) -> TargetResult {
     match mutator.below(13) {
         0 | 1 => fuzz_wal(mutator, fixtures, current_input),
         2 | 3 => batch(mutator, fixtures, current_input),
@@ -273,7 +279,8 @@ fn fuzz_wal(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut 
     } else {
         "WAL"
     };
-    current_input.input(kind, &files.get(at).map(|(path, bytes)| [path.as_bytes(), b"\n", bytes].concat()).unwrap_or_default());
+    current_input
+        .input(kind, &files.get(at).map(|(path, bytes)| [path.as_bytes(), b"\n", bytes].concat()).unwrap_or_default());
     let disk = disk_of(&files);
     let open = |disk: &LossyDisk| Wal::open(Arc::new(disk.clone()), WAL, 11).map(|(wal, _)| wal);
     let Ok(mut wal) = open(&disk) else { return Ok(false) };
@@ -506,8 +513,14 @@ fn snapshot_tables(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input
         streams,
     };
     let Ok(mut shard) = Shard::restore(&snapshot, ShardOptions::default()) else { return Ok(false) };
-    let sub =
-        SubBatch { key: IdempotencyKey(1), body: 3, part: 0, restored: false, streams_max: None, batch: fixtures.batches[0].clone() };
+    let sub = SubBatch {
+        key: IdempotencyKey(1),
+        body: 3,
+        part: 0,
+        restored: false,
+        streams_max: None,
+        batch: fixtures.batches[0].clone(),
+    };
     let stamped = Command::stamp(Command::encode_batch(&[sub]), mutator.number());
     shard.apply(Index(8), Term(1), &stamped).map_err(|error| error.to_string())?;
     let Ok(ShardApplyResult::Seal(job)) = shard.apply(Index(9), Term(1), &Command::encode_seal(Index(0))) else {

@@ -7,22 +7,31 @@
 use std::mem::discriminant;
 
 use millpond::query::ShardView;
-use millpond::query::responses::{LabelEncoding, QueryTimings};
 use millpond::query::error::QueryError;
 use millpond::query::merge::{QueryResult, ResultMerger};
 use millpond::query::overview::{FieldParameters, VolumeParameters};
 use millpond::query::partial::PartialResult;
 use millpond::query::plan::{Direction, Query, RangeParameters, ShardRequest, StreamsResultKind};
+use millpond::query::responses::{LabelEncoding, QueryTimings};
 use millpond::query::scan::Scan;
 
+use super::data_set::{self, CachedDataSet, LENGTH, SECOND, START, TENANT};
 use super::mutator::Mutator;
-use super::data_set::{self, LENGTH, SECOND, START, TENANT, CachedDataSet};
 use super::{CurrentInput, TargetResult, queries};
 
-pub(super) fn run(number: u64, mutator: &mut Mutator, worlds: &mut Option<CachedDataSet>, current_input: &mut CurrentInput) -> TargetResult {
+pub(super) fn run(
+    number: u64,
+    mutator: &mut Mutator,
+    worlds: &mut Option<CachedDataSet>,
+    current_input: &mut CurrentInput,
+) -> TargetResult {
     current_input.input("records", &[]);
     let world = data_set::data_set_for(worlds, number);
-    let text = if mutator.one_in(2) { queries::generate(mutator) } else { queries::recorded_text(mutator, current_input, &[]) };
+    let text = if mutator.one_in(2) {
+        queries::generate(mutator)
+    } else {
+        queries::recorded_text(mutator, current_input, &[])
+    };
     let (kind, independent_of_sealing, query) = random_query(mutator, &text);
     current_input.input(kind, text.as_bytes());
     let Ok(query) = query else { return Ok(false) };

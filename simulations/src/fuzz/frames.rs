@@ -10,29 +10,36 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millpond::backup::wire::{SealRequest, SealResponse};
-use millpond::cluster::{Build, ClusterState, ClusterCommand, SettingsFingerprint, Formation, NodeIdentity, ClusterMember, FormationSettings};
-use millpond::consensus::{RaftMessage, MessageKind};
+use millpond::cluster::{
+    Build, ClusterCommand, ClusterMember, ClusterState, Formation, FormationSettings, NodeIdentity, SettingsFingerprint,
+};
+use millpond::consensus::{MessageKind, RaftMessage};
 use millpond::entry::{Entry, EntryKind, Members, Position, SegmentMeta};
-use millpond::id::{BootId, ClusterId, Epoch, Index, IdempotencyKey, ClusterVersion, NodeId, Offset, ReplicaId, ShardId, DataDirId, Term};
+use millpond::id::{
+    BootId, ClusterId, ClusterVersion, DataDirId, Epoch, IdempotencyKey, Index, NodeId, Offset, ReplicaId, ShardId,
+    Term,
+};
 use millpond::limits::{LINK_CREDIT_BYTES, LINK_QUEUE_BYTES_MAX};
-use millpond::link::{Effect, Event, Fault, FaultCode, FrameHeader, Heartbeat, FrameKind, LinkPriority, LinkIncarnation, Link, Method};
+use millpond::link::{
+    Effect, Event, Fault, FaultCode, FrameHeader, FrameKind, Heartbeat, Link, LinkIncarnation, LinkPriority, Method,
+};
 use millpond::placement::{MoveReason, ReplicaIdAllocator, plan_initial};
 use millpond::query::ShardView;
-use millpond::query::responses::{LabelEncoding, QueryTimings};
 use millpond::query::merge::ResultMerger;
 use millpond::query::overview::FieldParameters;
 use millpond::query::partial::PartialResult;
 use millpond::query::plan::{Query, RangeParameters, ShardRequest};
+use millpond::query::responses::{LabelEncoding, QueryTimings};
 use millpond::query::scan::Scan;
 use millpond::shard::{SubBatchOutcome as Stored, SubBatchResult};
-use millpond::transfer::wire::{ChunkRequest, SnapshotFile, SnapshotManifest, ManifestRequest, TransferRefusal};
-use millpond_actors::state::{Announcement, TenantUsage};
+use millpond::transfer::wire::{ChunkRequest, ManifestRequest, SnapshotFile, SnapshotManifest, TransferRefusal};
 use millpond_actors::messages::append::AppendOutcome;
 use millpond_actors::metadata::Handshake;
 use millpond_actors::metadata::placer::report::NodeReport;
+use millpond_actors::state::{Announcement, TenantUsage};
 
+use super::data_set::{FuzzDataSet, LENGTH, SECOND, START, TENANT};
 use super::mutator::Mutator;
-use super::data_set::{LENGTH, SECOND, START, TENANT, FuzzDataSet};
 use super::{CurrentInput, TargetResult, queries};
 use crate::generator::stream;
 
@@ -85,15 +92,18 @@ fn check_round_trip<T: PartialEq + Debug>(read: T, again: Option<T>) -> TargetRe
 }
 
 fn members(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
-    Members::decode(bytes).map_or(Ok(false), |read| check_round_trip(read.clone(), Members::decode(&read.encode()).ok()))
+    Members::decode(bytes)
+        .map_or(Ok(false), |read| check_round_trip(read.clone(), Members::decode(&read.encode()).ok()))
 }
 
 fn header(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
-    FrameHeader::decode(bytes).map_or(Ok(false), |read| check_round_trip(read.clone(), FrameHeader::decode(&read.encode()).ok()))
+    FrameHeader::decode(bytes)
+        .map_or(Ok(false), |read| check_round_trip(read.clone(), FrameHeader::decode(&read.encode()).ok()))
 }
 
 fn heartbeat(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
-    Heartbeat::decode(bytes).map_or(Ok(false), |read| check_round_trip(read.clone(), Heartbeat::decode(&read.encode()).ok()))
+    Heartbeat::decode(bytes)
+        .map_or(Ok(false), |read| check_round_trip(read.clone(), Heartbeat::decode(&read.encode()).ok()))
 }
 
 fn raft(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
@@ -102,11 +112,13 @@ fn raft(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
 }
 
 fn manifest_request(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
-    ManifestRequest::decode(bytes).map_or(Ok(false), |read| check_round_trip(read, ManifestRequest::decode(&read.encode()).ok()))
+    ManifestRequest::decode(bytes)
+        .map_or(Ok(false), |read| check_round_trip(read, ManifestRequest::decode(&read.encode()).ok()))
 }
 
 fn manifest(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
-    SnapshotManifest::decode(bytes).map_or(Ok(false), |read| check_round_trip(read.clone(), SnapshotManifest::decode(&read.encode()).ok()))
+    SnapshotManifest::decode(bytes)
+        .map_or(Ok(false), |read| check_round_trip(read.clone(), SnapshotManifest::decode(&read.encode()).ok()))
 }
 
 fn chunk(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
@@ -123,11 +135,13 @@ fn refusal(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
 }
 
 fn seal_request(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
-    SealRequest::decode(bytes).map_or(Ok(false), |read| check_round_trip(read, SealRequest::decode(&read.encode()).ok()))
+    SealRequest::decode(bytes)
+        .map_or(Ok(false), |read| check_round_trip(read, SealRequest::decode(&read.encode()).ok()))
 }
 
 fn sealed(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
-    SealResponse::decode(bytes).map_or(Ok(false), |read| check_round_trip(read.clone(), SealResponse::decode(&read.encode()).ok()))
+    SealResponse::decode(bytes)
+        .map_or(Ok(false), |read| check_round_trip(read.clone(), SealResponse::decode(&read.encode()).ok()))
 }
 
 fn appended(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
@@ -162,7 +176,8 @@ fn command(bytes: &[u8], fixtures: &MessageFixtures) -> TargetResult {
 }
 
 fn state(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
-    ClusterState::decode(bytes).map_or(Ok(false), |read| check_round_trip(read.clone(), ClusterState::decode(&read.encode()).ok()))
+    ClusterState::decode(bytes)
+        .map_or(Ok(false), |read| check_round_trip(read.clone(), ClusterState::decode(&read.encode()).ok()))
 }
 
 fn hello(bytes: &[u8], fixtures: &MessageFixtures) -> TargetResult {
@@ -191,7 +206,10 @@ impl MessageFixtures {
             (
                 "refusal",
                 refusal,
-                vec![TransferRefusal::Busy.encode().to_vec(), TransferRefusal::Failed("no".to_owned()).encode().to_vec()],
+                vec![
+                    TransferRefusal::Busy.encode().to_vec(),
+                    TransferRefusal::Failed("no".to_owned()).encode().to_vec(),
+                ],
             ),
             ("seal request", seal_request, vec![SealRequest { shard: ShardId(3) }.encode().to_vec()]),
             ("sealed", sealed, vec![seal_answer()]),
@@ -213,8 +231,9 @@ impl MessageFixtures {
                 ],
             ),
         ];
-        let of_kind =
-            |(name, read, many): (&'static str, MessageDecoder, Vec<Vec<u8>>)| many.into_iter().map(move |one| (name, read, one));
+        let of_kind = |(name, read, many): (&'static str, MessageDecoder, Vec<Vec<u8>>)| {
+            many.into_iter().map(move |one| (name, read, one))
+        };
         let messages = messages.into_iter().flat_map(of_kind).collect();
         Self { messages, world: FuzzDataSet::new(&mut Mutator::new(stream(0, "frames"))), cluster, greeting }
     }
@@ -290,7 +309,13 @@ fn snapshot_manifest() -> SnapshotManifest {
         raw_bytes: 9_000,
     };
     let position = Position { index: Index(90), term: Term(3) };
-    SnapshotManifest { lease: 4, position, bytes: 1 << 20, hash: 5, segments: vec![segment(0, 99), segment(100, 4_000)] }
+    SnapshotManifest {
+        lease: 4,
+        position,
+        bytes: 1 << 20,
+        hash: 5,
+        segments: vec![segment(0, 99), segment(100, 4_000)],
+    }
 }
 
 fn chunks() -> Vec<Vec<u8>> {
@@ -321,7 +346,11 @@ fn form() -> ClusterCommand {
     let member = |node: u64| {
         (NodeId(node), ClusterMember::new(DataDirId(u128::from(node)), format!("10.0.0.{node}:4100"), String::new()))
     };
-    ClusterCommand::Form { cluster: ClusterId(9), members: (1..=4).map(member).collect(), highest_replica: ReplicaId(4) }
+    ClusterCommand::Form {
+        cluster: ClusterId(9),
+        members: (1..=4).map(member).collect(),
+        highest_replica: ReplicaId(4),
+    }
 }
 
 /// Returns a cluster of four nodes with a replication factor of three.
@@ -364,14 +393,20 @@ fn commands(cluster: &ClusterState) -> Vec<ClusterCommand> {
 }
 
 fn greeting(node: u64) -> Handshake {
-    let fingerprint = SettingsFingerprint { lasting: BTreeMap::from([("name".to_owned(), 7)]), founding: BTreeMap::new() };
+    let fingerprint =
+        SettingsFingerprint { lasting: BTreeMap::from([("name".to_owned(), 7)]), founding: BTreeMap::new() };
     let initial = (1..=3).map(NodeId).collect();
     let settings = FormationSettings { node: NodeId(node), initial, fingerprint };
     let identity = NodeIdentity { store: DataDirId(u128::from(node)), node: NodeId(node), belongs: None };
     Handshake::new(Formation::new(settings, identity), BootId(7), Arc::new(Build::default()))
 }
 
-pub(super) fn run(mutator: &mut Mutator, fixtures: &MessageFixtures, corpus: &[Vec<u8>], current_input: &mut CurrentInput) -> TargetResult {
+pub(super) fn run(
+    mutator: &mut Mutator,
+    fixtures: &MessageFixtures,
+    corpus: &[Vec<u8>],
+    current_input: &mut CurrentInput,
+) -> TargetResult {
     match mutator.below(10) {
         0 | 1 => link(mutator, current_input),
         2 | 3 => request(mutator, fixtures, current_input),
@@ -380,10 +415,18 @@ pub(super) fn run(mutator: &mut Mutator, fixtures: &MessageFixtures, corpus: &[V
     }
 }
 
-fn message(mutator: &mut Mutator, fixtures: &MessageFixtures, corpus: &[Vec<u8>], current_input: &mut CurrentInput) -> TargetResult {
+fn message(
+    mutator: &mut Mutator,
+    fixtures: &MessageFixtures,
+    corpus: &[Vec<u8>],
+    current_input: &mut CurrentInput,
+) -> TargetResult {
     let (name, read, bytes) = &fixtures.messages[mutator.below(fixtures.messages.len())];
-    let mut bytes =
-        if corpus.is_empty() || mutator.one_in(2) { bytes.clone() } else { corpus[mutator.below(corpus.len())].clone() };
+    let mut bytes = if corpus.is_empty() || mutator.one_in(2) {
+        bytes.clone()
+    } else {
+        corpus[mutator.below(corpus.len())].clone()
+    };
     let others: Vec<&[u8]> = fixtures.messages.iter().map(|(_, _, bytes)| bytes.as_slice()).collect();
     if !mutator.one_in(10) {
         mutator.mutate(&mut bytes, WORDS, &others);
@@ -493,7 +536,9 @@ impl LinkPair {
             for effect in effects {
                 match effect {
                     Effect::Send { header, payload } => self.wires[1 - at].push((header, payload)),
-                    Effect::ValidateHello { incarnation, .. } => events.push(Event::HelloValidated { incarnation, verdict: Ok(()) }),
+                    Effect::ValidateHello { incarnation, .. } => {
+                        events.push(Event::HelloValidated { incarnation, verdict: Ok(()) })
+                    }
                     Effect::Request { incarnation, call, body, .. } => {
                         self.delivered += 1;
                         events.push(Event::Flush);
@@ -577,11 +622,14 @@ fn link(mutator: &mut Mutator, current_input: &mut CurrentInput) -> TargetResult
                 if mutator.one_in(30) {
                     continue;
                 }
-                let header =
-                    FrameHeader::decode(&header).map_err(|error| format!("the link sent an invalid header: {error}"))?;
+                let header = FrameHeader::decode(&header)
+                    .map_err(|error| format!("the link sent an invalid header: {error}"))?;
                 // Let the link come up before mutating its frames.
-                let (header, payload) =
-                    if round > 6 && mutator.one_in(5) { mutate_frame(mutator, header, payload) } else { (header, payload) };
+                let (header, payload) = if round > 6 && mutator.one_in(5) {
+                    mutate_frame(mutator, header, payload)
+                } else {
+                    (header, payload)
+                };
                 headers.push(format!("{header:?}"));
                 if mutator.one_in(20) {
                     current_input.input("link", headers[headers.len().saturating_sub(8)..].join("\n").as_bytes());

@@ -8,20 +8,20 @@
 //! The caller is responsible for enforcing [`FuzzTarget::time_max`].
 
 mod blocks;
+mod checksums;
+mod data_set;
 mod disk;
 mod evaluator;
 mod frames;
 mod lines;
+mod mutator;
 mod params;
 mod parser;
-mod mutator;
 mod protocols;
 mod push;
 mod queries;
 mod reader;
 mod scan;
-mod checksums;
-mod data_set;
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -234,8 +234,15 @@ impl Fuzzer {
             FuzzTarget::Evaluator => evaluator::run(number, mutator, &mut self.worlds, current_input),
             FuzzTarget::Push => push::run(mutator, &self.corpus, current_input),
             FuzzTarget::Params => params::run(mutator, &self.corpus, current_input),
-            FuzzTarget::Frames => frames::run(mutator, self.frames.get_or_insert_with(frames::MessageFixtures::new), &self.corpus, current_input),
-            FuzzTarget::Disk => disk::run(mutator, self.disk.get_or_insert_with(disk::DiskFixtures::new), &self.corpus, current_input),
+            FuzzTarget::Frames => frames::run(
+                mutator,
+                self.frames.get_or_insert_with(frames::MessageFixtures::new),
+                &self.corpus,
+                current_input,
+            ),
+            FuzzTarget::Disk => {
+                disk::run(mutator, self.disk.get_or_insert_with(disk::DiskFixtures::new), &self.corpus, current_input)
+            }
             FuzzTarget::Blocks => blocks::run(mutator, current_input),
             FuzzTarget::Scan => scan::run(mutator, current_input),
             FuzzTarget::Protocol(_, dialect) => protocols::run(mutator, dialect, &self.corpus, current_input),

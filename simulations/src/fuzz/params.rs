@@ -2,18 +2,18 @@
 //! and give valid JSON for an empty result. Timestamps must round-trip, and durations must be positive.
 
 use millpond::id::ShardId;
-use millpond::protocol::{BodyKind, ContentEncoding as ContentEncoding};
-use millpond::query::responses::{LabelEncoding, QueryTimings, tail_frame};
+use millpond::protocol::{BodyKind, ContentEncoding};
 use millpond::query::error::QueryError;
 use millpond::query::merge::ResultMerger;
 use millpond::query::overview::{FieldParameters, VolumeParameters};
 use millpond::query::plan::{self, Direction, Query, RangeParameters, ShardRequest, StreamsResultKind};
+use millpond::query::responses::{LabelEncoding, QueryTimings, tail_frame};
 use millpond::query::time::{parse_duration, parse_time};
 use millpond_actors::listeners::http::common::params::{RequestParams, parse_shard};
 use millpond_actors::timestamp;
 
-use super::mutator::Mutator;
 use super::data_set::TENANT;
+use super::mutator::Mutator;
 use super::{CurrentInput, TargetResult, queries};
 
 const NAMES: &[&str] = &[

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millpond::protocol::{
-    TimestampBounds, BodyKind, FluentChunk, ContentEncoding, Framer, Framing, GelfReassembler, MessageScanner, DecodeOptions, decode, forward, decompress,
-    syslog,
+    BodyKind, ContentEncoding, DecodeOptions, FluentChunk, Framer, Framing, GelfReassembler, MessageScanner,
+    TimestampBounds, decode, decompress_body, forward, syslog,
 };
-use millpond_actors::testbed::encoders::{WireProtocol, SampleRecord};
+use millpond_actors::testbed::encoders::{SampleRecord, WireProtocol};
 
 use super::mutator::Mutator;
 use super::push::{self, NOW};
@@ -80,8 +80,14 @@ const RICH: &[(BodyKind, &[u8])] = &[
 fn samples(mutator: &mut Mutator) -> Vec<SampleRecord<'static>> {
     let count = 1 + mutator.below(5);
     let sample = |at: i64| {
-        let fields = ["a", "b", "c"].into_iter().take(mutator.below(4)).map(|name| (name, mutator.pick(TEXTS))).collect();
-        SampleRecord { time: NOW + at * 1_001_000, service: mutator.pick(&["api", "db-1"]), text: mutator.pick(TEXTS), fields }
+        let fields =
+            ["a", "b", "c"].into_iter().take(mutator.below(4)).map(|name| (name, mutator.pick(TEXTS))).collect();
+        SampleRecord {
+            time: NOW + at * 1_001_000,
+            service: mutator.pick(&["api", "db-1"]),
+            text: mutator.pick(TEXTS),
+            fields,
+        }
     };
     (0..).take(count).map(sample).collect()
 }
@@ -182,7 +188,12 @@ fn check_gelf_chunks(mutator: &mut Mutator, body: &[u8]) -> Result<(), String> {
     if is_same { Ok(()) } else { Err(format!("the chunks reassembled to {joined:?}")) }
 }
 
-pub(super) fn run(mutator: &mut Mutator, dialect: WireProtocol, corpus: &[Vec<u8>], current_input: &mut CurrentInput) -> TargetResult {
+pub(super) fn run(
+    mutator: &mut Mutator,
+    dialect: WireProtocol,
+    corpus: &[Vec<u8>],
+    current_input: &mut CurrentInput,
+) -> TargetResult {
     let dialect = if dialect == WireProtocol::Otlp {
         [dialect, WireProtocol::OtlpJson, WireProtocol::OtlpJson, dialect, WireProtocol::OtlpGrpc][mutator.below(5)]
     } else {
@@ -204,7 +215,9 @@ pub(super) fn run(mutator: &mut Mutator, dialect: WireProtocol, corpus: &[Vec<u8
         kind = siblings.iter().find(|(of, _)| *of == kind && mutator.one_in(10)).map_or(kind, |(_, sibling)| *sibling);
     }
     current_input.input(if is_whole { "unmodified" } else { "mutated" }, &body);
-    let Ok(body) = decompress_body(kind, ContentEncoding::Identity, body.into(), &mut |_| true) else { return Ok(false) };
+    let Ok(body) = decompress_body(kind, ContentEncoding::Identity, body.into(), &mut |_| true) else {
+        return Ok(false);
+    };
     if is_whole {
         check_round_trip(kind, &body, &samples)?;
     }
@@ -215,5 +228,10 @@ pub(super) fn run(mutator: &mut Mutator, dialect: WireProtocol, corpus: &[Vec<u8
         check_framing(mutator, framing, &body)?;
     }
     let labels = if mutator.one_in(3) { vec!["a".to_owned(), "k.a".to_owned()] } else { Vec::new() };
-    push::read(kind, &body, &ACCEPTANCE, &DecodeOptions { labels, lenient: mutator.one_in(2), ..DecodeOptions::default() })
+    push::read(
+        kind,
+        &body,
+        &ACCEPTANCE,
+        &DecodeOptions { labels, lenient: mutator.one_in(2), ..DecodeOptions::default() },
+    )
 }

@@ -14,7 +14,9 @@ use millpond::limits::{
     BATCH_ROWS_MAX, LABELS_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX, REFUSALS_LISTED_MAX,
     REQUEST_DECOMPRESSED_BYTES_MAX, TIMESTAMP_AHEAD_MAX,
 };
-use millpond::protocol::{TimestampBounds, BodyKind, ContentEncoding, DecodedRequest, DecodeOptions, decode, decompress, parse_labels};
+use millpond::protocol::{
+    BodyKind, ContentEncoding, DecodeOptions, DecodedRequest, TimestampBounds, decode, decompress_body, parse_labels,
+};
 
 use super::mutator::{Mutator, varint};
 use super::{CurrentInput, TargetResult};
@@ -176,7 +178,8 @@ fn loki_json(mutator: &mut Mutator) -> Vec<u8> {
 fn ndjson(mutator: &mut Mutator) -> Vec<u8> {
     let mut body = String::new();
     for _ in 0..mutator.below(6) {
-        let (name, time) = (mutator.pick(&["ts", "timestamp", "time", "_time", "@timestamp", "t"]), mutator.pick(TIMES));
+        let (name, time) =
+            (mutator.pick(&["ts", "timestamp", "time", "_time", "@timestamp", "t"]), mutator.pick(TIMES));
         let time = if mutator.one_in(3) && !time.is_empty() { time.to_owned() } else { quoted(mutator, time) };
         let (of_line, line) = (mutator.pick(&["msg", "message", "line", "_msg", "text"]), line(mutator));
         let (line, labels, rest) = (quoted(mutator, &line), pairs(mutator, ":"), pairs(mutator, ":"));
@@ -281,12 +284,17 @@ pub(super) fn run(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut
             return Err(format!("the body decompressed to {read:?}, expected {:?}", body.escape_ascii().to_string()));
         }
     }
-    let Ok(decompressed) = decompress_body(kind, encoding, sent.clone().into(), &mut |_| true) else { return Ok(false) };
+    let Ok(decompressed) = decompress_body(kind, encoding, sent.clone().into(), &mut |_| true) else {
+        return Ok(false);
+    };
     if decompressed.len() > REQUEST_DECOMPRESSED_BYTES_MAX {
         return Err(format!("{} bytes decompressed to {}, which exceeds the limit", sent.len(), decompressed.len()));
     }
-    let acceptance =
-        TimestampBounds { now: NOW, latest: NOW, oldest: if mutator.one_in(2) { None } else { Some(NOW - 3_600_000_000_000) } };
+    let acceptance = TimestampBounds {
+        now: NOW,
+        latest: NOW,
+        oldest: if mutator.one_in(2) { None } else { Some(NOW - 3_600_000_000_000) },
+    };
     read(kind, &decompressed, &acceptance, &DecodeOptions::default())
 }
 

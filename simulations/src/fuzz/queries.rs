@@ -353,11 +353,19 @@ fn range(mutator: &mut Mutator) -> String {
         "count_over_time" | "bytes_over_time" | "bytes_rate" => "",
         "rate" | "absent_over_time" if mutator.one_in(2) => "",
         _ if mutator.one_in(20) => "",
-        _ => mutator.pick(&["| unwrap n", "| unwrap n | __error__=``", "| unwrap duration(took)", "| unwrap bytes(size)"]),
+        _ => mutator.pick(&[
+            "| unwrap n",
+            "| unwrap n | __error__=``",
+            "| unwrap duration(took)",
+            "| unwrap bytes(size)",
+        ]),
     };
     let window = if mutator.one_in(3) { mutator.pick(WINDOWS) } else { mutator.pick(&WINDOWS[..4]) };
-    let offset =
-        if mutator.one_in(8) { format!(" offset {}{}", mutator.pick(&["", "-"]), mutator.pick(WINDOWS)) } else { String::new() };
+    let offset = if mutator.one_in(8) {
+        format!(" offset {}{}", mutator.pick(&["", "-"]), mutator.pick(WINDOWS))
+    } else {
+        String::new()
+    };
     let quantile = if op == "quantile_over_time" { format!("{}, ", mutator.pick(NUMBERS)) } else { String::new() };
     let grouping = if mutator.one_in(5) { mutator.pick(GROUPINGS) } else { "" };
     format!("{op}({quantile}{logs}{unwrap} [{window}]{offset}) {grouping}")

@@ -8,14 +8,15 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use millpond::limits::{LINE_BYTES_MAX, READ_BYTES_MAX};
 use millpond::normalize::{Normalizer, SourceOptions};
-use millpond::reader::{ReadRecord, FileOptions, InputFormat, Multiline, LogReader, ReadError, SNIFFED_BYTES};
+use millpond::reader::{FileOptions, InputFormat, LogReader, Multiline, ReadError, ReadRecord, SNIFFED_BYTES};
 use millpond::time::TimeContext;
 
 use super::mutator::Mutator;
 use super::{CurrentInput, TargetResult};
 
 const NOW: i64 = 1_797_886_800_000_000_000;
-const MANNERS: [InputFormat; 4] = [InputFormat::Auto, InputFormat::FromFirstRecord, InputFormat::Text, InputFormat::Json];
+const MANNERS: [InputFormat; 4] =
+    [InputFormat::Auto, InputFormat::FromFirstRecord, InputFormat::Text, InputFormat::Json];
 
 const TOKENS: &[&[u8]] = &[
     b"{",
@@ -139,14 +140,18 @@ fn table(mutator: &mut Mutator) -> String {
     let separator = mutator.pick(&[",", ";", "\t", "|"]);
     let title = mutator.pick(&["", "", "A report\n", "Exported by,alice\n", "sep=;\n"]);
     let header = mutator.pick(&["time,level,message", "\"a\",b,c", "#Fields: date,time,a"]).replace(',', separator);
-    let row = |mutator: &mut Mutator| (0..2 + mutator.below(3)).map(|_| mutator.pick(CELLS)).collect::<Vec<_>>().join(separator) + "\n";
+    let row = |mutator: &mut Mutator| {
+        (0..2 + mutator.below(3)).map(|_| mutator.pick(CELLS)).collect::<Vec<_>>().join(separator) + "\n"
+    };
     format!("{title}{header}\n{}", (0..mutator.below(6)).map(|_| row(mutator)).collect::<String>())
 }
 
 fn wrappers(mutator: &mut Mutator) -> String {
     let wrapper = |mutator: &mut Mutator| {
-        let (before, after) =
-            (mutator.pick(&["", "\"logGroup\": \"g\",\n"]), mutator.pick(&["", ",\"nextToken\":\"t\"", ",\n\"n\":-1.5"]));
+        let (before, after) = (
+            mutator.pick(&["", "\"logGroup\": \"g\",\n"]),
+            mutator.pick(&["", ",\"nextToken\":\"t\"", ",\n\"n\":-1.5"]),
+        );
         let items = format!("{{\"time\":1797883200}},{}", objects(mutator, ",\n"));
         format!("{{{before}\"Records\":[{}]{after}}}{}", items.trim_end_matches(','), mutator.pick(&["", "\n"]))
     };
@@ -210,7 +215,12 @@ fn encoded(mutator: &mut Mutator, text: &str) -> (&'static str, Vec<u8>) {
 type ReadEntries = Vec<Result<ReadRecord, ReadError>>;
 
 /// Reads the bytes as a file if `options` is set, otherwise as a request body. `cut` chooses each chunk size.
-fn read(manner: InputFormat, options: Option<&FileOptions>, bytes: &Bytes, mut cut: impl FnMut(usize) -> usize) -> ReadEntries {
+fn read(
+    manner: InputFormat,
+    options: Option<&FileOptions>,
+    bytes: &Bytes,
+    mut cut: impl FnMut(usize) -> usize,
+) -> ReadEntries {
     let mut reader = match options {
         Some(options) => LogReader::of_file(manner, TimeContext::utc(NOW), options.clone()),
         None => LogReader::explicit(manner, TimeContext::utc(NOW)),
@@ -327,7 +337,8 @@ pub(super) fn run(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut
         accepted |= whole.iter().any(Result::is_ok);
         if manner == InputFormat::Auto {
             check_no_lost_lines(&bytes, &whole)?;
-            let normalizer = Normalizer::new(TimeContext::utc(NOW), SourceOptions { is_file: true, ..SourceOptions::default() });
+            let normalizer =
+                Normalizer::new(TimeContext::utc(NOW), SourceOptions { is_file: true, ..SourceOptions::default() });
             whole.into_iter().flatten().for_each(|mut entry| normalizer.normalize(&mut entry.record));
         }
     }

@@ -7,12 +7,12 @@ use memchr::memmem::Finder;
 use millpond::block::ids::IdMinimizers;
 use millpond::block::l0::{self, L0Batch};
 use millpond::block::l1::L1Block;
-use millpond::block::selection::RowSelection;
 use millpond::block::records::RecordReader;
 use millpond::block::rows::{Projection, Stream};
+use millpond::block::selection::RowSelection;
 use millpond::block::{BlockError, FieldClassifier};
 use millpond::label::Labels;
-use millpond::query::ast::{FilterOp, LineFilter, FilterOperand, Stage};
+use millpond::query::ast::{FilterOp, FilterOperand, LineFilter, Stage};
 use millpond::query::filters::LineFilters;
 
 use super::blocks::RangeReadBlock;
@@ -117,15 +117,25 @@ fn check_kept_rows(
     Err(format!("{what:?} kept {} of {} rows, expected {}: {line:?}", kept.len(), selection.len(), expected.len()))
 }
 
-fn by_text(mutator: &mut Mutator, (records, rows): &(RecordReader, Vec<Row>), current_input: &mut CurrentInput) -> TargetResult {
-    let (text, holds, selection) = (lines::random_substring(mutator, rows), !mutator.one_in(3), random_selection(mutator, rows.len()));
+fn by_text(
+    mutator: &mut Mutator,
+    (records, rows): &(RecordReader, Vec<Row>),
+    current_input: &mut CurrentInput,
+) -> TargetResult {
+    let (text, holds, selection) =
+        (lines::random_substring(mutator, rows), !mutator.one_in(3), random_selection(mutator, rows.len()));
     current_input.input("text", text.as_bytes());
     let mut kept = selection.clone();
     let kept = records.retain(&Finder::new(&text), holds, &mut kept).map(|()| kept);
     check_kept_rows(&(&text, holds), (&selection, kept), rows, |row| row.2.line.as_str().contains(&text) == holds)
 }
 
-fn by_filters(mutator: &mut Mutator, stored: &EncodedRecords, sealed: bool, current_input: &mut CurrentInput) -> TargetResult {
+fn by_filters(
+    mutator: &mut Mutator,
+    stored: &EncodedRecords,
+    sealed: bool,
+    current_input: &mut CurrentInput,
+) -> TargetResult {
     let (records, rows) = stored.of(sealed);
     let stages: Vec<Stage> = (0..1 + mutator.below(2)).map(|_| Stage::Filter(filter(mutator, rows))).collect();
     current_input.input("filters", format!("{stages:?}").as_bytes());
@@ -133,7 +143,8 @@ fn by_filters(mutator: &mut Mutator, stored: &EncodedRecords, sealed: bool, curr
     let selection = random_selection(mutator, rows.len());
     let mut kept = selection.clone();
     let kept = filters.filter_rows(records, &mut kept).map(|()| kept);
-    let found = check_kept_rows(&stages, (&selection, kept), rows, |row| filters.matches(row.2.line.as_str().as_bytes()))?;
+    let found =
+        check_kept_rows(&stages, (&selection, kept), rows, |row| filters.matches(row.2.line.as_str().as_bytes()))?;
     if found && !stored.may_hold(&filters.ids(), sealed)? {
         return Err(format!("{stages:?} matches rows, but the id filter reports that the ids are absent"));
     }
@@ -165,7 +176,11 @@ impl FieldClassifier for FieldGrouper<'_> {
 }
 
 /// Checks that grouping sees the right stream and fields for every row, and that counting gives the same totals.
-fn by_fields(mutator: &mut Mutator, (records, rows): &(RecordReader, Vec<Row>), current_input: &mut CurrentInput) -> TargetResult {
+fn by_fields(
+    mutator: &mut Mutator,
+    (records, rows): &(RecordReader, Vec<Row>),
+    current_input: &mut CurrentInput,
+) -> TargetResult {
     let names: &[&str] = [&[][..], &["trace"], &["level"], &["trace", "level"], &["n"], &["none"]][mutator.below(6)];
     current_input.input("fields", names.join(" ").as_bytes());
     let (selection, tells) = (random_selection(mutator, rows.len()), |name: &str| names.contains(&name));
@@ -183,7 +198,8 @@ fn by_fields(mutator: &mut Mutator, (records, rows): &(RecordReader, Vec<Row>), 
     }
     let fails = |error| format!("{names:?} failed: {error}");
     let (mut by_row, mut grouped) = (sorter(), Vec::new());
-    let mut each = |run: std::ops::Range<u32>, class: u32| grouped.extend(run.map(|row| (row as usize, class as usize)));
+    let mut each =
+        |run: std::ops::Range<u32>, class: u32| grouped.extend(run.map(|row| (row as usize, class as usize)));
     records.classify(&selection, &mut by_row, &mut each).map_err(fails)?;
     let grouped: Vec<_> = grouped.into_iter().map(|(row, class)| (row, by_row.classes[class].clone())).collect();
     if grouped != expected {
@@ -202,10 +218,15 @@ fn by_fields(mutator: &mut Mutator, (records, rows): &(RecordReader, Vec<Row>), 
     Ok(!grouped.is_empty())
 }
 
-fn by_reading(mutator: &mut Mutator, (records, rows): &(RecordReader, Vec<Row>), current_input: &mut CurrentInput) -> TargetResult {
+fn by_reading(
+    mutator: &mut Mutator,
+    (records, rows): &(RecordReader, Vec<Row>),
+    current_input: &mut CurrentInput,
+) -> TargetResult {
     let selection = random_selection(mutator, rows.len());
     current_input.input("rows", format!("{:?}", selection.runs()).as_bytes());
-    let read = records.read(&selection, Projection::ALL).map_err(|error| format!("reading {selection:?} failed: {error}"))?;
+    let read =
+        records.read(&selection, Projection::ALL).map_err(|error| format!("reading {selection:?} failed: {error}"))?;
     for (at, row) in selection.iter().enumerate() {
         let (stream, offset, record) = &rows[row];
         let fields = record.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str()));
@@ -219,7 +240,8 @@ fn by_reading(mutator: &mut Mutator, (records, rows): &(RecordReader, Vec<Row>),
 }
 
 pub(super) fn run(mutator: &mut Mutator, current_input: &mut CurrentInput) -> TargetResult {
-    let stored = EncodedRecords::new(mutator).map_err(|error| format!("the encoded records cannot be decoded: {error}"))?;
+    let stored =
+        EncodedRecords::new(mutator).map_err(|error| format!("the encoded records cannot be decoded: {error}"))?;
     let (kind, mut found) = (mutator.below(8), false);
     for _ in 0..SEARCHES {
         let sealed = !mutator.one_in(4);

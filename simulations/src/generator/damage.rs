@@ -28,7 +28,7 @@ use millpond::limits;
 use millpond::placement::{ReplicaIdAllocator, ShardMap, plan_initial};
 
 use super::SimRng;
-use crate::case::{Fault, FileKind, Operation, TimedOperation, TimedFault};
+use crate::case::{Fault, FileKind, Operation, TimedFault, TimedOperation};
 
 /// The replication factor, if there are enough nodes.
 const REPLICATION_FACTOR: usize = 3;

@@ -16,7 +16,7 @@ use millpond::placement::ShardMap;
 
 use super::shortage::DiskShortage;
 use super::{SimRng, damage, mistakes, scenario};
-use crate::case::{Fault, Knobs, MembershipSettings, TimedOperation, TimedFault};
+use crate::case::{Fault, Knobs, MembershipSettings, TimedFault, TimedOperation};
 
 /// Maximum number of independently generated faults.
 const FAULTS_MAX: u64 = 14;
@@ -92,15 +92,22 @@ pub(super) fn generate(seed: u64, nodes: u64, knobs: &Knobs, shortage: Option<Di
     let has_membership_changes = scenario.busy_ms.is_some();
     if has_membership_changes {
         damage.retain(|timed| !is_loss(&timed.fault));
-        let further = damage::before_moves(&mut SimRng::new(seed, "damage that travels"), &damage, &scenario.operations);
+        let further =
+            damage::before_moves(&mut SimRng::new(seed, "damage that travels"), &damage, &scenario.operations);
         damage.extend(further);
     }
     let gone = damage.iter().any(|timed| is_loss(&timed.fault));
     let from_ms = if gone { damage::FORMED_MS } else { 0 };
     let mut faults = damage;
 
-    let mut plan =
-        FaultGenerator { rng, nodes: nodes + scenario.membership.spares, initial_nodes: nodes, map, knobs, far_jumped: false };
+    let mut plan = FaultGenerator {
+        rng,
+        nodes: nodes + scenario.membership.spares,
+        initial_nodes: nodes,
+        map,
+        knobs,
+        far_jumped: false,
+    };
     let enabled = plan.mix();
     for _ in 0..plan.rng.below(FAULTS_MAX + 1) {
         let at_ms = plan.rng.between(from_ms, busy_ms - LAST_MS);
@@ -181,9 +188,11 @@ impl FaultGenerator<'_> {
             FaultKind::PowerOffAfter => {
                 Fault::PowerOffAfter { node, operations: rng.log_uniform(0, 200), down_ms: down_ms(rng) }
             }
-            FaultKind::CrashInRecovery => {
-                Fault::CrashInRecovery { node, down_ms: rng.log_uniform(100, 2_000), operations: rng.log_uniform(0, 60) }
-            }
+            FaultKind::CrashInRecovery => Fault::CrashInRecovery {
+                node,
+                down_ms: rng.log_uniform(100, 2_000),
+                operations: rng.log_uniform(0, 60),
+            },
             FaultKind::Panic => {
                 let actor = self.actor(node);
                 let times = if self.rng.one_in(3) { self.rng.between(2, 7) } else { 1 };
@@ -196,9 +205,13 @@ impl FaultGenerator<'_> {
                 let (drop, repeat) = (small(rng.log_uniform(0, 300)), small(rng.log_uniform(0, 300)));
                 Fault::Weather { drop, repeat, delay_ms: rng.log_uniform(1, 2_000), for_ms: self.for_ms() }
             }
-            FaultKind::SyncFails => Fault::SyncFails { node, operations: rng.log_uniform(0, 100), down_ms: down_ms(rng) },
+            FaultKind::SyncFails => {
+                Fault::SyncFails { node, operations: rng.log_uniform(0, 100), down_ms: down_ms(rng) }
+            }
             FaultKind::FullDisk => Fault::FullDisk { node, for_ms: self.for_ms() },
-            FaultKind::SlowDisk => Fault::SlowDisk { node, factor: small(rng.log_uniform(2, 100)), for_ms: self.for_ms() },
+            FaultKind::SlowDisk => {
+                Fault::SlowDisk { node, factor: small(rng.log_uniform(2, 100)), for_ms: self.for_ms() }
+            }
             FaultKind::ClockJump => Fault::ClockJump { node, by_ms: self.jump() },
         }
     }

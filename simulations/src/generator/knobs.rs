@@ -8,7 +8,7 @@ use millpond::limits;
 use millpond_actors::testbed::encoders::WireProtocol;
 
 use super::SimRng;
-use crate::case::{QueryKnobs, SlowClientKnobs, Knobs, CompactionKnobs};
+use crate::case::{CompactionKnobs, Knobs, QueryKnobs, SlowClientKnobs};
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -70,7 +70,11 @@ pub(super) fn compaction_knobs(rng: &mut SimRng) -> CompactionKnobs {
         rest_bytes: rng.edge_biased(1, limits::HEAD_IDLE_BYTES_MIN, KIB),
         first_bytes,
         full_bytes: first_bytes * rng.between(2, 8),
-        segments: narrow(rng.edge_biased(limits::COMPACTION_SEGMENTS_MIN as u64, 125, limits::SEGMENTS_PER_SHARD as u64)),
+        segments: narrow(rng.edge_biased(
+            limits::COMPACTION_SEGMENTS_MIN as u64,
+            125,
+            limits::SEGMENTS_PER_SHARD as u64,
+        )),
     }
 }
 

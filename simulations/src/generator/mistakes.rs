@@ -4,7 +4,7 @@
 use super::SimRng;
 use super::damage::FORMED_MS;
 use super::faults::FAR_JUMP_MS;
-use crate::case::{Fault, Operation, TimedOperation, TimedFault};
+use crate::case::{Fault, Operation, TimedFault, TimedOperation};
 
 /// Minimum time between a mistake and the end of the write phase, so that the mistake has an effect.
 const LAST_MS: u64 = 500;
@@ -36,8 +36,10 @@ pub(super) fn generate(seed: u64, nodes: u64, busy_ms: u64, mut far: bool) -> (V
             }
         };
         if matches!(fault, Fault::PutBack { .. } | Fault::LoseLog { .. }) && !rng.one_in(4) {
-            let planned =
-                TimedOperation { at_ms: at_ms + rng.log_uniform(100, 6_000), operation: Operation::ReplaceStore { node } };
+            let planned = TimedOperation {
+                at_ms: at_ms + rng.log_uniform(100, 6_000),
+                operation: Operation::ReplaceStore { node },
+            };
             operations.extend(Some(planned).filter(|planned| planned.at_ms < busy_ms));
         }
         faults.push(TimedFault { at_ms, fault });

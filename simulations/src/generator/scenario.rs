@@ -7,7 +7,7 @@
 //! the fault may be delayed or skipped. Only one combination is excluded here: bit flips with a replication factor of one.
 
 use super::SimRng;
-use crate::case::{Fault, Knobs, MembershipSettings, Operation, TimedOperation, TimedFault};
+use crate::case::{Fault, Knobs, MembershipSettings, Operation, TimedFault, TimedOperation};
 
 /// Duration of the write phase. It is long enough to give up on a node and rehome its replicas.
 const BUSY_MS: (u64, u64) = (18_000, 36_000);
@@ -44,15 +44,40 @@ enum Episode {
 
 /// Episode kinds, each repeated according to its weight.
 const EPISODES: [Episode; 16] = {
-    use Episode::{ReplicationFactor, Drain, Leaders, Loss, Moves, Wipe};
-    [Loss, Loss, Loss, Loss, Loss, Wipe, Wipe, Wipe, Wipe, Drain, Drain, Drain, Moves, Moves, Leaders, ReplicationFactor]
+    use Episode::{Drain, Leaders, Loss, Moves, ReplicationFactor, Wipe};
+    [
+        Loss,
+        Loss,
+        Loss,
+        Loss,
+        Loss,
+        Wipe,
+        Wipe,
+        Wipe,
+        Wipe,
+        Drain,
+        Drain,
+        Drain,
+        Moves,
+        Moves,
+        Leaders,
+        ReplicationFactor,
+    ]
 };
 
 /// Generates the scenario for a seed. `flips` is true if the case has bit flips.
 pub(super) fn generate(seed: u64, nodes: u64, knobs: &Knobs, flips: bool) -> Scenario {
     let rng = SimRng::new(seed, "story");
-    let mut generator =
-        ScenarioGenerator { rng, nodes, spares: 0, knobs, flips, busy_ms: 0, operations: Vec::new(), losses: Vec::new() };
+    let mut generator = ScenarioGenerator {
+        rng,
+        nodes,
+        spares: 0,
+        knobs,
+        flips,
+        busy_ms: 0,
+        operations: Vec::new(),
+        losses: Vec::new(),
+    };
     let rehome_after_ms = generator.rng.between(REHOME_AFTER_MS.0, REHOME_AFTER_MS.1);
     let zones = if generator.rng.one_in(4) { generator.rng.between(2, 3) } else { 0 };
     let rebalance = generator.rng.one_in(2);

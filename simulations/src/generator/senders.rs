@@ -1,7 +1,7 @@
 //! Generates the settings of the stream protocol senders. Half of the seeds have them, and most of those also limit one sender's streams.
 
 use super::SimRng;
-use crate::case::{Operation, TimedOperation, SenderKnobs};
+use crate::case::{Operation, SenderKnobs, TimedOperation};
 
 /// Returns the sender settings and the stream limit operation, if the seed has them.
 pub(super) fn generate(seed: u64) -> (Option<SenderKnobs>, Option<TimedOperation>) {

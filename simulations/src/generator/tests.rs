@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::damage::{FORMED_MS, is_tolerable, placement};
 use super::faults::{is_far, is_loss, node_of};
 use super::*;
-use crate::case::{Fault, Operation, TimedOperation, TimedFault};
+use crate::case::{Fault, Operation, TimedFault, TimedOperation};
 
 const SEEDS: u64 = 2_000;
 

@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 
 use millpond::id::{Offset, ShardId};
 
-use super::violations::{Violations, Rule};
-use super::timeline::{LowerBoundReason, UpperBoundReason, ShardTimeline};
 use super::replicas::reference_content;
-use super::{Call, Event, StoredRecord, History, EXTERNAL_ID_BIT, AppendResult, ReadRequest, AppendRequest, QueryMatches, SentRecord, Tail, counts};
+use super::timeline::{LowerBoundReason, ShardTimeline, UpperBoundReason};
+use super::violations::{Rule, Violations};
+use super::{
+    AppendRequest, AppendResult, Call, EXTERNAL_ID_BIT, Event, History, QueryMatches, ReadRequest, SentRecord,
+    StoredRecord, Tail, counts,
+};
 
 pub(super) fn check(history: &History) -> Vec<String> {
     let mut check = HistoryChecker::new(history);
@@ -95,7 +98,8 @@ impl<'a> HistoryChecker<'a> {
             });
         }
         if let Some(named) = record.shard.filter(|named| *named != shard) {
-            let message = || format!("id {id}, sent at {sent_at} for {named}, is stored in {shard} at offset {position}");
+            let message =
+                || format!("id {id}, sent at {sent_at} for {named}, is stored in {shard} at offset {position}");
             self.findings.add(Rule::Stored, message);
         }
         let line = self.timelines.get_mut(&shard).expect("every stored record is in a shard with a timeline");
@@ -138,7 +142,9 @@ impl<'a> HistoryChecker<'a> {
     fn check_reads(&mut self) {
         for (began, call) in &self.history.reads {
             let ReadRequest { node, shard, from } = call.request;
-            let (Some((returned, view)), Some(line)) = (&call.response, self.timelines.get_mut(&shard)) else { continue };
+            let (Some((returned, view)), Some(line)) = (&call.response, self.timelines.get_mut(&shard)) else {
+                continue;
+            };
             let message = format!("the read of {shard} on node {node} from offset {from}, from {began} to {returned},");
             let (held, end) = (line.records.len(), position(view.end));
             if end > held {
@@ -147,7 +153,8 @@ impl<'a> HistoryChecker<'a> {
             }
             if !view.ids.is_empty() && position(from).saturating_add(view.ids.len()) > end {
                 let shown = view.ids.len();
-                let message = || format!("{message} returned {shown} records, which exceeds its reported end offset {end}");
+                let message =
+                    || format!("{message} returned {shown} records, which exceeds its reported end offset {end}");
                 self.findings.add(Rule::Read, message);
             }
             if let Some(difference) = difference(line.records, from, &view.ids) {

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use millpond::id::ShardId;
 
-use super::violations::{Violations, Rule};
 use super::checker::RecordPositions;
 use super::timeline::Window;
+use super::violations::{Rule, Violations};
 use super::{Event, History};
 
 /// For one producer, the sorted events after which its records may be present, and by which they must be.
@@ -44,7 +44,11 @@ pub(super) fn check(
 
 /// Computes the bounds for each producer. Falls back to the client's send and acknowledgement events if a shard's order is contradictory or
 /// an acknowledged record is lost. Both cases are reported elsewhere.
-fn presences(history: &History, windows: &BTreeMap<ShardId, Vec<Window>>, positions: &RecordPositions) -> BTreeMap<u64, Presence> {
+fn presences(
+    history: &History,
+    windows: &BTreeMap<ShardId, Vec<Window>>,
+    positions: &RecordPositions,
+) -> BTreeMap<u64, Presence> {
     let mut producers: BTreeMap<u64, Presence> = BTreeMap::new();
     for (sent_at, call) in &history.appends {
         let presence = producers.entry(call.request.producer).or_default();

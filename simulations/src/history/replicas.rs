@@ -5,11 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use millpond::id::{NodeId, ShardId};
 
-use super::violations::{Violations, Rule};
-use super::{StoredRecord, History};
+use super::violations::{Rule, Violations};
+use super::{History, StoredRecord};
 
 /// Compares the replicas of each shard, and returns the content of the longest one without gaps.
-pub(super) fn reference_content<'a>(history: &'a History, findings: &mut Violations) -> BTreeMap<ShardId, &'a [StoredRecord]> {
+pub(super) fn reference_content<'a>(
+    history: &'a History,
+    findings: &mut Violations,
+) -> BTreeMap<ShardId, &'a [StoredRecord]> {
     let mut settled = BTreeMap::new();
     for (shard, replicas) in &history.contents {
         let counted = replicas.iter().filter(|(node, _)| !history.excluded.contains(&(*shard, **node)));
@@ -49,11 +52,17 @@ fn check_contiguous(node: NodeId, shard: ShardId, records: &[StoredRecord], find
 }
 
 /// Reports the first difference between the reference replica and another one.
-fn compare(shard: ShardId, best: (NodeId, &[StoredRecord]), other: (NodeId, &[StoredRecord]), findings: &mut Violations) {
+fn compare(
+    shard: ShardId,
+    best: (NodeId, &[StoredRecord]),
+    other: (NodeId, &[StoredRecord]),
+    findings: &mut Violations,
+) {
     let ((node, records), (other, others)) = (best, other);
     let differ = records.iter().zip(others).find(|(record, other)| record != other);
     if let Some((left, right)) = differ {
-        let held = |held: &StoredRecord| format!("id {} with digest {:#x} at offset {}", held.id, held.digest, held.offset);
+        let held =
+            |held: &StoredRecord| format!("id {} with digest {:#x} at offset {}", held.id, held.digest, held.offset);
         let (left, right) = (held(left), held(right));
         findings.add(Rule::Replicas, || format!("in {shard} node {node} has {left}, but node {other} has {right}"));
     } else if records.len() != others.len() {

@@ -232,7 +232,10 @@ fn a_wrong_digest_is_reported_even_if_all_replicas_agree() {
     let call = history.begin_append(1, vec![SentRecord { digest: 1, ..sent(1) }]);
     history.end_append(call, AppendResult::Maybe);
     set_final_content(&mut history, &[1]);
-    assert_violation(&history, "stored: id 1 at offset 0 of shard-0 has digest 0x10, but producer 1 sent 0x1 at event 1.");
+    assert_violation(
+        &history,
+        "stored: id 1 at offset 0 of shard-0 has digest 0x10, but producer 1 sent 0x1 at event 1.",
+    );
 }
 
 #[test]

@@ -8,7 +8,7 @@
 
 use millpond::id::{NodeId, ShardId};
 
-use super::violations::{Violations, Rule};
+use super::violations::{Rule, Violations};
 use super::{Event, StoredRecord};
 
 /// The reason for a lower bound: why a record was appended after an event.
@@ -102,19 +102,27 @@ impl<'a> ShardTimeline<'a> {
         consistent.then_some(windows)
     }
 
-    fn contradiction(&self, lower: (usize, Event, LowerBoundReason), upper: (usize, Event, UpperBoundReason)) -> String {
+    fn contradiction(
+        &self,
+        lower: (usize, Event, LowerBoundReason),
+        upper: (usize, Event, UpperBoundReason),
+    ) -> String {
         let (at, after, why_after) = lower;
         let (behind, by, why_by) = upper;
         let late = match why_after {
             LowerBoundReason::Sent { producer } => format!("producer {producer} sent it then"),
-            LowerBoundReason::MissingFromRead { node, end } => format!("a read on node {node} that began then reported end offset {end}"),
+            LowerBoundReason::MissingFromRead { node, end } => {
+                format!("a read on node {node} that began then reported end offset {end}")
+            }
             LowerBoundReason::MissingFromSearch => "a search that began then did not find it".to_owned(),
         };
         let early = match why_by {
             UpperBoundReason::Stored { producer, sent } => {
                 format!("the request that producer {producer} sent at {sent} was acknowledged")
             }
-            UpperBoundReason::Read { node, began } => format!("a read on node {node} that began at {began} included it"),
+            UpperBoundReason::Read { node, began } => {
+                format!("a read on node {node} that began at {began} included it")
+            }
             UpperBoundReason::Found { began } => format!("a search that began at {began} found it"),
             UpperBoundReason::Local { node } => format!("node {node} returned it from its local replica"),
             UpperBoundReason::Tailed { opened } => format!("the tail opened at {opened} returned it"),

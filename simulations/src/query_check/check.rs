@@ -4,9 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use millpond::query::ast::{Expr, LogExpr, MetricExpr};
 
-use super::{ResponseData, ParsedResponse, ApiQuery, RANGE, Stream, QueryKind};
+use super::{ApiQuery, ParsedResponse, QueryKind, RANGE, ResponseData, Stream};
 use crate::reference::check::{differs, near, points};
-use crate::reference::{ReferenceResult, QueryTime, EvaluationError, Record, LabelMap, evaluate_query, step_bounds, matches_selector, apply_pipeline};
+use crate::reference::{
+    EvaluationError, LabelMap, QueryTime, Record, ReferenceResult, apply_pipeline, evaluate_query, matches_selector,
+    step_bounds,
+};
 
 /// The records that may be stored at the time of a response.
 pub struct CandidateRecords<'a> {
@@ -41,7 +44,9 @@ pub fn time_range(question: &ApiQuery, epoch: i64) -> (i64, i64) {
             }
             (Expr::Metric(expr), QueryTime::Instant(time)) => window_range(expr, time, time),
         },
-        QueryKind::Names | QueryKind::Values(_) | QueryKind::Series(_) | QueryKind::Volume(_) => (epoch - RANGE, epoch + RANGE),
+        QueryKind::Names | QueryKind::Values(_) | QueryKind::Series(_) | QueryKind::Volume(_) => {
+            (epoch - RANGE, epoch + RANGE)
+        }
     }
 }
 
@@ -59,7 +64,11 @@ fn window_range(expr: &MetricExpr, start: i64, end: i64) -> (i64, i64) {
 }
 
 /// Checks a response, and returns a description of the first mismatch. `response` is `Err` if the node rejected the query.
-pub fn check_response(question: &ApiQuery, response: Result<&ParsedResponse, &str>, known: &CandidateRecords<'_>) -> Result<CheckedResponse, String> {
+pub fn check_response(
+    question: &ApiQuery,
+    response: Result<&ParsedResponse, &str>,
+    known: &CandidateRecords<'_>,
+) -> Result<CheckedResponse, String> {
     if response.is_ok_and(|response| response.partial && !question.partial) {
         return Err("the response is partial, but the request did not allow that".to_owned());
     }
@@ -103,14 +112,19 @@ impl LogResultChecker<'_> {
             return Err(format!("got {count} records, more than {}", self.limit));
         }
         for stream in streams {
-            let ordered = |pair: &[ResultRow]| if self.forward { pair[0].1 <= pair[1].1 } else { pair[0].1 >= pair[1].1 };
+            let ordered =
+                |pair: &[ResultRow]| if self.forward { pair[0].1 <= pair[1].1 } else { pair[0].1 >= pair[1].1 };
             if let Some(pair) = stream.windows(2).find(|pair| !ordered(pair)) {
                 return Err(format!("wrong order: {:?} comes before {:?}", pair[0], pair[1]));
             }
         }
         let select = |(record, certain): &(&Record, bool)| {
             let (labels, line) = apply_pipeline(record, self.logs)?;
-            Some(MatchingRecord { position: record.position, certain: *certain, shown: (labels, record.timestamp, line) })
+            Some(MatchingRecord {
+                position: record.position,
+                certain: *certain,
+                shown: (labels, record.timestamp, line),
+            })
         };
         let mut selected: Vec<MatchingRecord> = self.known.records.iter().filter_map(select).collect();
         let checked = self.check_bounds(&selected, streams, count)?;
@@ -126,7 +140,12 @@ impl LogResultChecker<'_> {
     }
 
     /// Checks the returned records against the lower and upper bounds.
-    fn check_bounds(&self, selected: &[MatchingRecord], streams: &[Stream], count: usize) -> Result<CheckedResponse, String> {
+    fn check_bounds(
+        &self,
+        selected: &[MatchingRecord],
+        streams: &[Stream],
+        count: usize,
+    ) -> Result<CheckedResponse, String> {
         let mut expected: BTreeMap<&ResultRow, (u64, Vec<u64>)> = BTreeMap::new();
         for MatchingRecord { position, certain, shown } in selected {
             let (least, ids) = expected.entry(shown).or_default();
@@ -200,7 +219,11 @@ fn check_exact_order(rows: Vec<MatchingRecord>, streams: &[Stream]) -> Result<()
     if expected == shown { Ok(()) } else { Err(format!("expected\n{expected:?}\nbut got\n{shown:?}")) }
 }
 
-fn check_metric_result(question: &ApiQuery, response: Result<&ParsedResponse, &str>, known: &CandidateRecords<'_>) -> Result<CheckedResponse, String> {
+fn check_metric_result(
+    question: &ApiQuery,
+    response: Result<&ParsedResponse, &str>,
+    known: &CandidateRecords<'_>,
+) -> Result<CheckedResponse, String> {
     let QueryKind::Query { generated, monotonic, .. } = &question.what else {
         return Err("the request is not a LogQL query".to_owned());
     };
@@ -238,7 +261,11 @@ fn check_metric_result(question: &ApiQuery, response: Result<&ParsedResponse, &s
 }
 
 /// Checks that every value is between its lower and upper bound.
-fn check_metric_bounds(least: &ReferenceResult, most: Result<&ReferenceResult, &EvaluationError>, found: &ReferenceResult) -> Result<CheckedResponse, String> {
+fn check_metric_bounds(
+    least: &ReferenceResult,
+    most: Result<&ReferenceResult, &EvaluationError>,
+    found: &ReferenceResult,
+) -> Result<CheckedResponse, String> {
     let number = |value: Option<&f64>| value.copied().unwrap_or(0.0);
     let shown = points(found);
     for (position, least) in &points(least) {
@@ -260,7 +287,11 @@ fn check_metric_bounds(least: &ReferenceResult, most: Result<&ReferenceResult, &
 }
 
 /// Checks the response to a label, series or volume request.
-fn check_metadata_result(what: &QueryKind, response: &ParsedResponse, known: &CandidateRecords<'_>) -> Result<CheckedResponse, String> {
+fn check_metadata_result(
+    what: &QueryKind,
+    response: &ParsedResponse,
+    known: &CandidateRecords<'_>,
+) -> Result<CheckedResponse, String> {
     let certain = || known.records.iter().filter(|(_, certain)| *certain).map(|(record, _)| *record);
     let possible = || known.records.iter().map(|(record, _)| *record);
     match (what, &response.found) {
@@ -268,7 +299,9 @@ fn check_metadata_result(what: &QueryKind, response: &ParsedResponse, known: &Ca
             let texts = |streams: BTreeSet<&LabelMap>| -> BTreeSet<String> {
                 let texts = streams.into_iter().flat_map(|labels| match what {
                     QueryKind::Values(name) => labels.get(name).into_iter().collect::<Vec<_>>(),
-                    QueryKind::Names | QueryKind::Query { .. } | QueryKind::Series(_) | QueryKind::Volume(_) => labels.keys().collect(),
+                    QueryKind::Names | QueryKind::Query { .. } | QueryKind::Series(_) | QueryKind::Volume(_) => {
+                        labels.keys().collect()
+                    }
                 });
                 texts.cloned().collect()
             };

@@ -4,9 +4,9 @@
 //! before its response may be. For a monotonic query, the result must lie between the reference results for these two sets. If the sets are
 //! equal, the result is compared exactly. A partial response is only checked against the upper bound.
 
+mod check;
 mod random_queries;
 mod response;
-mod check;
 #[cfg(test)]
 mod tests;
 
@@ -16,10 +16,10 @@ use crate::client::escape;
 use crate::reference::QueryTime;
 use crate::reference::generate::GeneratedQuery;
 
+pub use check::{CandidateRecords, CheckedResponse, check_response, time_range};
 pub use random_queries::QueryContext;
 pub(crate) use random_queries::{question, tail};
-pub use response::{ResponseData, ParsedResponse, Stream, parse_response};
-pub use check::{CheckedResponse, CandidateRecords, check_response, time_range};
+pub use response::{ParsedResponse, ResponseData, Stream, parse_response};
 
 /// All record timestamps are within this many nanoseconds of the start of the run.
 pub const RANGE: i64 = 3_600 * 1_000_000_000;
@@ -97,7 +97,9 @@ impl std::fmt::Display for ApiQuery {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.what {
             QueryKind::Query { text, generated, .. } => write!(f, "{text} ({:?})", generated.ask),
-            other @ (QueryKind::Names | QueryKind::Values(_) | QueryKind::Series(_) | QueryKind::Volume(_)) => write!(f, "{other:?}"),
+            other @ (QueryKind::Names | QueryKind::Values(_) | QueryKind::Series(_) | QueryKind::Volume(_)) => {
+                write!(f, "{other:?}")
+            }
         }
     }
 }

@@ -94,7 +94,11 @@ impl QueryGenerator<'_> {
 
     fn query(&self, text: &str, ask: QueryTime) -> QueryKind {
         let query = parser::parse(text).unwrap_or_else(|error| panic!("{text}: {error}"));
-        QueryKind::Query { text: text.to_owned(), generated: Box::new(GeneratedQuery { query, ask }), monotonic: self.monotonic }
+        QueryKind::Query {
+            text: text.to_owned(),
+            generated: Box::new(GeneratedQuery { query, ask }),
+            monotonic: self.monotonic,
+        }
     }
 
     /// Returns a time range that usually contains records, and often starts or ends exactly at a record's timestamp.
@@ -357,7 +361,8 @@ mod tests {
     fn every_generated_query_parses() {
         let knobs = crate::generator::draw(1, 3).knobs;
         for seed in 0..60 {
-            let context = QueryContext { knobs: &knobs, from: 0, to: 9 * SECOND, anchor: SECOND, offsets_known: seed % 2 == 0 };
+            let context =
+                QueryContext { knobs: &knobs, from: 0, to: 9 * SECOND, anchor: SECOND, offsets_known: seed % 2 == 0 };
             let mut rng = SimRng::new(seed, "questions");
             for _ in 0..10 {
                 let _ = question(&mut rng, context);

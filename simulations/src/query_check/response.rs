@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::{ApiQuery, QueryKind};
-use crate::reference::{ReferenceResult, QueryTime, LabelMap, step_bounds};
+use crate::reference::{LabelMap, QueryTime, ReferenceResult, step_bounds};
 
 /// A parsed response.
 #[derive(Clone, Debug)]
@@ -37,7 +37,9 @@ pub fn parse_response(question: &ApiQuery, body: &[u8]) -> Option<ParsedResponse
     let partial = whole["partial"].as_bool().unwrap_or(false);
     let data = &whole["data"];
     let found = match &question.what {
-        QueryKind::Names | QueryKind::Values(_) => ResponseData::Texts(data.as_array()?.iter().map(text).collect::<Option<_>>()?),
+        QueryKind::Names | QueryKind::Values(_) => {
+            ResponseData::Texts(data.as_array()?.iter().map(text).collect::<Option<_>>()?)
+        }
         QueryKind::Series(_) => ResponseData::Series(data.as_array()?.iter().map(set).collect::<Option<_>>()?),
         QueryKind::Volume(_) => numbers(data, None)?,
         QueryKind::Query { generated, .. } => match data["resultType"].as_str()? {

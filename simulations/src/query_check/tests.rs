@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::reference::Record;
-use crate::workload::line::{self, LineFields, Format};
+use crate::workload::line::{self, Format, LineFields};
 
 const SECOND: i64 = 1_000_000_000;
 
@@ -22,7 +22,8 @@ fn records(count: u64) -> Vec<Record> {
 
 fn question(text: &str, ask: QueryTime, monotonic: bool) -> ApiQuery {
     let query = millpond::query::parser::parse(text).unwrap();
-    let what = QueryKind::Query { text: text.to_owned(), generated: Box::new(GeneratedQuery { query, ask }), monotonic };
+    let what =
+        QueryKind::Query { text: text.to_owned(), generated: Box::new(GeneratedQuery { query, ask }), monotonic };
     ApiQuery { what, partial: false, categorized: true }
 }
 

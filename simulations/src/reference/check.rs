@@ -7,9 +7,9 @@ use anyhow::{Context as _, Result};
 use millpond::query::ast::{AggregateOp, Expr, MetricExpr};
 use millpond::query::error::QueryError;
 
-use super::generate::{self, GeneratedQuery};
 use super::engine::EngineShards;
-use super::{ReferenceResult, QueryTime, EvaluationError, Record, LabelMap, evaluate_query};
+use super::generate::{self, GeneratedQuery};
+use super::{EvaluationError, LabelMap, QueryTime, Record, ReferenceResult, evaluate_query};
 use crate::generator::SimRng;
 
 /// Number of queries per seed. They all run on the same data.

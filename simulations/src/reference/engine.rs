@@ -6,22 +6,22 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use millpond::block::l0;
-use millpond::id::{Index, IdempotencyKey, ShardId, Term};
+use millpond::id::{IdempotencyKey, Index, ShardId, Term};
 use millpond::label::Labels;
 use millpond::query::ShardView;
 use millpond::query::ast::Expr;
 use millpond::query::error::QueryError;
-use millpond::query::merge::{ResultRecord, ResultMerger, ResultData};
+use millpond::query::merge::{ResultData, ResultMerger, ResultRecord};
 use millpond::query::partial::PartialResult;
 use millpond::query::plan::{Direction, Query, RangeParameters, ShardRequest};
 use millpond::query::scan::Scan;
 use millpond::record::{Record as Stored, StreamRecords};
-use millpond::shard::{ShardApplyResult, Command, SealJob, Shard, ShardError, ShardOptions, SubBatch};
+use millpond::shard::{Command, SealJob, Shard, ShardApplyResult, ShardError, ShardOptions, SubBatch};
 use millpond::storage::lossy::LossyDisk;
 use millpond::storage::segment::{Segment, SegmentWriter};
 
 use super::generate::data::Batch;
-use super::{ReferenceResult, QueryTime, Record, Row, LabelMap};
+use super::{LabelMap, QueryTime, Record, ReferenceResult, Row};
 
 const TENANT: &str = "t";
 
@@ -39,7 +39,12 @@ impl EngineShards {
     }
 
     /// Runs the query's text through the engine. The shards' partial results are merged starting with shard index `first`.
-    pub(super) fn answer(&self, query: &Expr, ask: QueryTime, first: usize) -> Result<Result<ReferenceResult, QueryError>> {
+    pub(super) fn answer(
+        &self,
+        query: &Expr,
+        ask: QueryTime,
+        first: usize,
+    ) -> Result<Result<ReferenceResult, QueryError>> {
         let text = query.to_string();
         let parsed = match ask {
             QueryTime::Range { start, end, step, limit, forward } => {
@@ -147,7 +152,9 @@ fn answer(outcome: ResultData) -> ReferenceResult {
             ReferenceResult::Vector(values.iter().map(|(labels, value)| (set(labels), *value)).collect())
         }
         ResultData::Scalar(_, number) => ReferenceResult::Scalar(number),
-        ResultData::Texts(_) | ResultData::Series(_) | ResultData::Overview(_) => ReferenceResult::Matrix(BTreeMap::new()),
+        ResultData::Texts(_) | ResultData::Series(_) | ResultData::Overview(_) => {
+            ReferenceResult::Matrix(BTreeMap::new())
+        }
     }
 }
 

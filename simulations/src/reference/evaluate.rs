@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use millpond::query::ast::{AggregateOp, BinaryOp, Cardinality, Grouping, VectorMatching, MetricExpr, RangeExpr, RangeOp};
+use millpond::query::ast::{
+    AggregateOp, BinaryOp, Cardinality, Grouping, MetricExpr, RangeExpr, RangeOp, VectorMatching,
+};
 
 use super::pipeline::comparison_holds;
-use super::samples::{Sample, grouped, evaluate_range, samples};
-use super::{ReferenceResult, EvaluationError, Record, LabelMap, texts};
+use super::samples::{Sample, evaluate_range, grouped, samples};
+use super::{EvaluationError, LabelMap, Record, ReferenceResult, texts};
 
 /// The value of an expression at one point in time.
 pub(super) enum Value {
@@ -44,7 +46,12 @@ impl<'a> Evaluator<'a> {
     }
 
     /// Evaluates a range aggregation. `above` is the grouping pushed down from the enclosing aggregation.
-    fn ranged(&mut self, range: &RangeExpr, above: Option<&Grouping>, time: i64) -> Result<Vec<(LabelMap, f64)>, EvaluationError> {
+    fn ranged(
+        &mut self,
+        range: &RangeExpr,
+        above: Option<&Grouping>,
+        time: i64,
+    ) -> Result<Vec<(LabelMap, f64)>, EvaluationError> {
         let groups = range.grouping.as_ref().or(above);
         let samples = self.selected.entry(range).or_insert_with(|| samples(&self.records, range, groups));
         evaluate_range(range, samples, time)
@@ -124,7 +131,12 @@ fn require_unique_labels(series: Vec<(LabelMap, f64)>) -> Result<Vec<(LabelMap, 
     if names.len() == series.len() { Ok(series) } else { Err(EvaluationError::Matching) }
 }
 
-fn aggregate(op: AggregateOp, parameter: Option<u32>, grouping: &Grouping, series: Vec<(LabelMap, f64)>) -> Vec<(LabelMap, f64)> {
+fn aggregate(
+    op: AggregateOp,
+    parameter: Option<u32>,
+    grouping: &Grouping,
+    series: Vec<(LabelMap, f64)>,
+) -> Vec<(LabelMap, f64)> {
     let mut groups: BTreeMap<LabelMap, Vec<(LabelMap, f64)>> = BTreeMap::new();
     for (labels, value) in series {
         groups.entry(grouped(grouping, &labels)).or_default().push((labels, value));
@@ -193,8 +205,13 @@ impl Operator<'_> {
         }
     }
 
-    fn vectors(&self, left: Vec<(LabelMap, f64)>, right: Vec<(LabelMap, f64)>) -> Result<Vec<(LabelMap, f64)>, EvaluationError> {
-        let has_match = |series: &[(LabelMap, f64)], labels: &LabelMap| series.iter().any(|(o, _)| self.key(o) == self.key(labels));
+    fn vectors(
+        &self,
+        left: Vec<(LabelMap, f64)>,
+        right: Vec<(LabelMap, f64)>,
+    ) -> Result<Vec<(LabelMap, f64)>, EvaluationError> {
+        let has_match =
+            |series: &[(LabelMap, f64)], labels: &LabelMap| series.iter().any(|(o, _)| self.key(o) == self.key(labels));
         match self.op {
             BinaryOp::And => Ok(left.into_iter().filter(|(labels, _)| has_match(&right, labels)).collect()),
             BinaryOp::Unless => Ok(left.into_iter().filter(|(labels, _)| !has_match(&right, labels)).collect()),

@@ -4,10 +4,10 @@
 //! values, because rounding is unspecified. Loki does not document how rankings break ties, so they only appear where ties cannot affect
 //! the comparison.
 
+mod constructs;
 pub mod data;
 mod metrics;
 mod stages;
-mod constructs;
 
 use millpond::query::ast::Expr;
 

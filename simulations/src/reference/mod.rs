@@ -4,9 +4,9 @@
 //! Comments that start with "Undocumented:" give the behaviour chosen where Loki's documentation does not specify one.
 
 pub mod check;
-pub mod generate;
 mod engine;
 mod evaluate;
+pub mod generate;
 mod parsers;
 mod pipeline;
 mod samples;
@@ -96,7 +96,11 @@ pub fn apply_pipeline(record: &Record, logs: &LogExpr) -> Option<(LabelMap, Stri
 }
 
 /// Evaluates a query over the given records.
-pub fn evaluate_query<'a>(records: impl IntoIterator<Item = &'a Record>, query: &Expr, ask: QueryTime) -> Result<ReferenceResult, EvaluationError> {
+pub fn evaluate_query<'a>(
+    records: impl IntoIterator<Item = &'a Record>,
+    query: &Expr,
+    ask: QueryTime,
+) -> Result<ReferenceResult, EvaluationError> {
     let records = records.into_iter();
     match (query, ask) {
         (Expr::Logs(_), QueryTime::Instant(_)) => Err(EvaluationError::LogsAtInstant),

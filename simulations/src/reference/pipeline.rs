@@ -1,13 +1,13 @@
 //! Runs one record through the stages of a log pipeline.
 
 use millpond::query::ast::{
-    CompareOp, UnwrapConversion, Extraction, FilterOp, LabelSelection, LabelFilter, LabelFormat, LabelSource, LineFilter, LogExpr,
-    MatchOp, Matcher, FilterOperand, Stage, Unwrap,
+    CompareOp, Extraction, FilterOp, FilterOperand, LabelFilter, LabelFormat, LabelSelection, LabelSource, LineFilter,
+    LogExpr, MatchOp, Matcher, Stage, Unwrap, UnwrapConversion,
 };
 
 use super::parsers::{Json, logfmt};
 use super::texts::{addresses, bytes, captures, duration, is_within, number, regex};
-use super::{Record, LabelMap, matches_label, matches_selector, template};
+use super::{LabelMap, Record, matches_label, matches_selector, template};
 
 const ERROR: &str = "__error__";
 /// The error label value for a failed `unwrap` conversion.
@@ -144,7 +144,9 @@ impl<'a> PipelineEntry<'a> {
             if fields.is_empty() && (keep_empty || !value.is_empty()) {
                 self.extract(&key, value.clone());
             }
-            for field in fields.iter().filter(|field| field.expression == key || field.expression == sanitize_label_name(&key)) {
+            for field in
+                fields.iter().filter(|field| field.expression == key || field.expression == sanitize_label_name(&key))
+            {
                 self.extract(&field.label, value.clone());
             }
         }
@@ -200,7 +202,13 @@ impl<'a> PipelineEntry<'a> {
     }
 
     /// Compares a label with a typed value. If the label cannot be converted, the record passes with an error.
-    fn compare<T: PartialOrd>(&mut self, name: &str, op: CompareOp, value: T, read: impl Fn(&str) -> Option<T>) -> bool {
+    fn compare<T: PartialOrd>(
+        &mut self,
+        name: &str,
+        op: CompareOp,
+        value: T,
+        read: impl Fn(&str) -> Option<T>,
+    ) -> bool {
         // `__error__` can only be compared as a string.
         let Some(text) = self.get(name).filter(|_| name != ERROR) else { return false };
         match read(text) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use millpond::query::ast::{Grouping, MatchOp, RangeExpr, RangeOp};
 
 use super::pipeline::PipelineEntry;
-use super::{EvaluationError, Record, LabelMap};
+use super::{EvaluationError, LabelMap, Record};
 
 /// One record as input to a range aggregation.
 pub(super) struct Sample {
@@ -29,7 +29,9 @@ pub(super) fn samples(records: &[&Record], range: &RangeExpr, groups: Option<&Gr
     let sample = |record: &Record| {
         let mut entry = PipelineEntry::select(record, &range.logs)?;
         let value = match &range.unwrap {
-            Some(unwrap) => entry.unwrap(unwrap, request.as_ref().is_some_and(|names| names.contains(&unwrap.label)))?,
+            Some(unwrap) => {
+                entry.unwrap(unwrap, request.as_ref().is_some_and(|names| names.contains(&unwrap.label)))?
+            }
             None => 1.0,
         };
         let has_grouping_labels = request.as_ref().is_some_and(|names| names.iter().all(|name| entry.has(name)));
@@ -60,7 +62,11 @@ pub(super) fn grouped(grouping: &Grouping, labels: &LabelMap) -> LabelMap {
 }
 
 /// Evaluates a range aggregation at one point in time.
-pub(super) fn evaluate_range(range: &RangeExpr, samples: &[Sample], time: i64) -> Result<Vec<(LabelMap, f64)>, EvaluationError> {
+pub(super) fn evaluate_range(
+    range: &RangeExpr,
+    samples: &[Sample],
+    time: i64,
+) -> Result<Vec<(LabelMap, f64)>, EvaluationError> {
     let end = time - range.offset;
     let window = (end - range.window, end);
     let mut series: BTreeMap<LabelMap, Vec<&Sample>> = BTreeMap::new();

@@ -11,8 +11,13 @@ fn run(line: &str, pipeline: &str) -> Option<(LabelMap, String)> {
         panic!("expected a log query")
     };
     let labels = LabelMap::from([("job".to_owned(), "varlogs".to_owned())]);
-    let record =
-        Record { timestamp: 1_679_577_215_123_456_789, position: (0, 0), labels, metadata: vec![], line: line.to_owned() };
+    let record = Record {
+        timestamp: 1_679_577_215_123_456_789,
+        position: (0, 0),
+        labels,
+        metadata: vec![],
+        line: line.to_owned(),
+    };
     PipelineEntry::select(&record, &logs).map(|entry| (entry.labels(), entry.line))
 }
 

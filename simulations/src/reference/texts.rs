@@ -92,7 +92,8 @@ pub(super) fn duration(text: &str) -> Option<i64> {
 
 /// Parses a byte size like go-humanize: KB is 1,000 and KiB is 1,024. Units are case-insensitive and may follow a space.
 pub(super) fn bytes(text: &str) -> Option<u64> {
-    let end = text.find(|character: char| !character.is_ascii_digit() && !".,".contains(character)).unwrap_or(text.len());
+    let end =
+        text.find(|character: char| !character.is_ascii_digit() && !".,".contains(character)).unwrap_or(text.len());
     let value: f64 = text[..end].replace(',', "").parse().ok()?;
     let unit = text[end..].trim().to_ascii_lowercase();
     let (prefix, thousand) = match unit.strip_suffix("ib").or(unit.strip_suffix('i')) {

@@ -159,7 +159,8 @@ mod tests {
             };
             let found = |id| {
                 let (labels, line) = (labels(0, 0), write(id, 0, format, "db "));
-                let record = crate::reference::Record { timestamp: 0, position: (0, 0), labels, metadata: Vec::new(), line };
+                let record =
+                    crate::reference::Record { timestamp: 0, position: (0, 0), labels, metadata: Vec::new(), line };
                 crate::reference::apply_pipeline(&record, &logs).is_some()
             };
             assert!(found(id) && !found(other), "{text}");

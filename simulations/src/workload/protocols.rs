@@ -6,23 +6,24 @@ use std::future::pending;
 use axum::http::{Method, StatusCode};
 use bytes::Bytes;
 use millpond::access::SINGLE_TENANT;
-use millpond::protocol::{Framing, DecodeOptions};
+use millpond::protocol::{DecodeOptions, Framing};
 use millpond_actors::listeners::relay::Relay;
 use millpond_actors::listeners::stream;
-use millpond_actors::testbed::encoders::{WireProtocol, SAMPLE_INDEX, SampleRecord};
+use millpond_actors::testbed::encoders::{SAMPLE_INDEX, SampleRecord, WireProtocol};
 use tokio::io::join;
 
 use super::GeneratedRecord;
 use crate::client::{HttpResponse, call};
-use crate::reference::Record;
 use crate::node::Node;
+use crate::reference::Record;
 
 const LABELS: [&str; 5] = ["app", "client", "format", "stream", "tier"];
 
 /// Adds the labels and metadata that the protocol implies to an expected record.
 pub(super) fn add_protocol_fields(dialect: WireProtocol, record: &mut Record) {
-    let under =
-        [(WireProtocol::Elasticsearch, "index"), (WireProtocol::Forward, "tag")].into_iter().find(|(of, _)| *of == dialect);
+    let under = [(WireProtocol::Elasticsearch, "index"), (WireProtocol::Forward, "tag")]
+        .into_iter()
+        .find(|(of, _)| *of == dialect);
     record.labels.extend(under.map(|(_, name)| (name.to_owned(), SAMPLE_INDEX.to_owned())));
     if dialect == WireProtocol::Syslog {
         let message = [("facility", "user"), ("severity", "info")];
@@ -58,8 +59,7 @@ pub(super) async fn send(dialect: WireProtocol, node: &Node, body: Bytes) -> Opt
     let up = node.up()?;
     let framing = if dialect == WireProtocol::Syslog { Framing::Syslog } else { Framing::Forward };
     let preset = DecodeOptions { labels: LABELS.map(str::to_owned).into(), ..DecodeOptions::default() };
-    let (relay, mut acks) =
-        (Relay::new(up.http.ingest_handler().clone(), framing, SINGLE_TENANT, preset), Vec::new());
+    let (relay, mut acks) = (Relay::new(up.http.ingest_handler().clone(), framing, SINGLE_TENANT, preset), Vec::new());
     // A non-member blocks a syslog connection forever. Two such attempts must fit in the convergence timeout.
     let serving = tokio::time::timeout(
         millpond::limits::INGEST_DEADLINE,

@@ -10,15 +10,17 @@ use millpond::id::ShardId;
 use tokio::time::{Instant, sleep};
 
 use super::Workload;
-use super::sent_records::{SentRecords, LogicalTime};
-use crate::query_check::{self, ResponseData, QueryContext, ParsedResponse, CheckedResponse, CandidateRecords, ApiQuery};
+use super::sent_records::{LogicalTime, SentRecords};
 use crate::case::QueryKnobs;
 use crate::client::{REQUEST_TIMEOUT, call};
-use crate::generator::SimRng;
 use crate::environment::EPOCH;
+use crate::generator::SimRng;
 use crate::history::StoredRecord;
-use crate::reference::Record;
 use crate::node::{DesiredState, Node};
+use crate::query_check::{
+    self, ApiQuery, CandidateRecords, CheckedResponse, ParsedResponse, QueryContext, ResponseData,
+};
+use crate::reference::Record;
 
 /// Retry delay and maximum attempts for a query after convergence.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -94,7 +96,9 @@ async fn send_query(node: &Node, question: &ApiQuery) -> QueryAttempt {
         None => QueryAttempt::Failed("query unanswered"),
         Some(answer) if answer.status.is_success() => match query_check::parse_response(question, &answer.body) {
             Some(response) => QueryAttempt::Answered(response),
-            None => QueryAttempt::Refused(format!("cannot parse the response: {}", String::from_utf8_lossy(&answer.body))),
+            None => {
+                QueryAttempt::Refused(format!("cannot parse the response: {}", String::from_utf8_lossy(&answer.body)))
+            }
         },
         Some(answer) if answer.status == StatusCode::GATEWAY_TIMEOUT => QueryAttempt::Failed("query out of time"),
         Some(answer) if answer.status.is_server_error() || answer.status == StatusCode::TOO_MANY_REQUESTS => {
@@ -113,7 +117,12 @@ fn known<'a>(book: &'a SentRecords, question: &ApiQuery, began: LogicalTime) -> 
 
 impl Workload {
     /// Checks a response while writes are still in progress.
-    fn check_during_faults(&self, question: &ApiQuery, response: Result<&ParsedResponse, &str>, began: LogicalTime) -> Option<CheckedResponse> {
+    fn check_during_faults(
+        &self,
+        question: &ApiQuery,
+        response: Result<&ParsedResponse, &str>,
+        began: LogicalTime,
+    ) -> Option<CheckedResponse> {
         let checked = {
             let book = self.sent_records();
             query_check::check_response(question, response, &known(&book, question, began))
@@ -121,7 +130,12 @@ impl Workload {
         self.report_check(question, checked, "answer compared under faults")
     }
 
-    fn report_check(&self, question: &ApiQuery, checked: Result<CheckedResponse, String>, compared: &'static str) -> Option<CheckedResponse> {
+    fn report_check(
+        &self,
+        question: &ApiQuery,
+        checked: Result<CheckedResponse, String>,
+        compared: &'static str,
+    ) -> Option<CheckedResponse> {
         match checked {
             Ok(checked) => {
                 if checked.exact {
@@ -151,8 +165,9 @@ impl Workload {
         let mut records: Vec<Record> = Vec::new();
         for (shard, held) in content {
             let book = self.sent_records();
-            let placed =
-                |held: &StoredRecord| Some(Record { position: (shard.0, held.offset.0), ..book.record(held.id)?.clone() });
+            let placed = |held: &StoredRecord| {
+                Some(Record { position: (shard.0, held.offset.0), ..book.record(held.id)?.clone() })
+            };
             records.extend(held.iter().filter_map(placed));
         }
         records.sort_by_key(|record| (record.timestamp, record.position));
@@ -166,7 +181,13 @@ impl Workload {
         }
     }
 
-    async fn check_query_after_convergence(&self, nodes: &[Arc<Node>], records: &[Record], question: &ApiQuery, rng: &mut SimRng) {
+    async fn check_query_after_convergence(
+        &self,
+        nodes: &[Arc<Node>],
+        records: &[Record],
+        question: &ApiQuery,
+        rng: &mut SimRng,
+    ) {
         let (from, to) = query_check::time_range(question, EPOCH);
         let start = records.partition_point(|record| record.timestamp < from);
         let end = records.partition_point(|record| record.timestamp < to).max(start);

@@ -18,18 +18,18 @@ use std::time::Duration;
 
 use axum::http::Method;
 use millpond::limits;
-use millpond::protocol::{Framing, DecodeOptions};
+use millpond::protocol::{DecodeOptions, Framing};
 use millpond_actors::listeners::relay::Relay;
 use millpond_actors::listeners::stream;
 use tokio::io::{AsyncWriteExt as _, join, simplex};
 use tokio::time::{sleep, timeout};
 
-use super::{RETRY_DELAY, MILLISECOND, Workload};
+use super::{MILLISECOND, RETRY_DELAY, Workload};
 use crate::case::SenderKnobs;
 use crate::client::call;
 use crate::generator::SimRng;
 use crate::node::Node;
-pub(super) use ledger::{SenderLedger, ReturnedRecord};
+pub(super) use ledger::{ReturnedRecord, SenderLedger};
 pub(super) use wire::UNREADABLE;
 use wire::{Message, SentTimestamp};
 
@@ -60,8 +60,14 @@ pub(super) enum SenderKind {
 }
 
 impl SenderKind {
-    pub(super) const ALL: [Self; 6] =
-        [Self::Syslog, Self::Gelf, Self::ForwardUnacknowledged, Self::Forward, Self::ForwardStreamLimited, Self::Journald];
+    pub(super) const ALL: [Self; 6] = [
+        Self::Syslog,
+        Self::Gelf,
+        Self::ForwardUnacknowledged,
+        Self::Forward,
+        Self::ForwardStreamLimited,
+        Self::Journald,
+    ];
 
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -154,13 +160,16 @@ impl StreamSender {
         let copies = if self.kind.retries() { 1 } else { self.repeats() };
         // A node without a majority has no trusted time, and keeps a far-future timestamp. A retry on another node may replace that
         // timestamp, and then counts as a different request.
-        let versions = if messages.iter().any(|message| matches!(message.time, SentTimestamp::FarAhead(_))) { 2 } else { 1 };
+        let versions =
+            if messages.iter().any(|message| matches!(message.time, SentTimestamp::FarAhead(_))) { 2 } else { 1 };
         (0..copies * versions).for_each(|_| self.workload.ledger().sent(messages));
         let body = wire::encode(self.kind.framing(), messages, self.kind.retries().then_some(self.batches));
         let acknowledged =
             if self.kind.retries() { self.send_with_retries(&body).await } else { self.attempt(&body, copies).await };
         // An upload is only deduplicated by its body if every entry has a valid timestamp.
-        if self.kind == SenderKind::Journald && messages.iter().any(|message| !matches!(message.time, SentTimestamp::Usable(_))) {
+        if self.kind == SenderKind::Journald
+            && messages.iter().any(|message| !matches!(message.time, SentTimestamp::Usable(_)))
+        {
             (versions..self.attempts * versions).for_each(|_| self.workload.ledger().sent(messages));
         }
         let (name, first) = (self.kind.name(), messages[0].number);
@@ -175,7 +184,9 @@ impl StreamSender {
     /// Retries the same bytes until they are acknowledged. Only the sender that can exceed the stream limit gives up.
     async fn send_with_retries(&mut self, body: &[u8]) -> bool {
         while !self.attempt(body, 1).await {
-            if self.kind == SenderKind::ForwardStreamLimited && (self.attempts == STREAM_LIMITED_ATTEMPTS || self.workload.is_ending()) {
+            if self.kind == SenderKind::ForwardStreamLimited
+                && (self.attempts == STREAM_LIMITED_ATTEMPTS || self.workload.is_ending())
+            {
                 return false;
             }
             sleep(RETRY_DELAY).await;
@@ -205,7 +216,8 @@ impl StreamSender {
     /// Writes copies of `body` to one connection and closes it. Returns whether the node read it to the end, and the node's response.
     async fn connect(&mut self, node: &Node, body: &[u8], copies: u64) -> Option<(bool, Vec<u8>)> {
         let up = node.up()?;
-        let tenant = if self.kind == SenderKind::ForwardStreamLimited { STREAM_LIMITED_TENANT } else { UNLIMITED_TENANT };
+        let tenant =
+            if self.kind == SenderKind::ForwardStreamLimited { STREAM_LIMITED_TENANT } else { UNLIMITED_TENANT };
         let relay = Relay::new(up.http.ingest_handler().clone(), self.kind.framing(), tenant, DecodeOptions::default());
         let ((incoming, mut outgoing), mut response) = (simplex(CONNECTION_BYTES), Vec::new());
         let gap = Duration::from_millis(self.rng.log_uniform(1, 200));

@@ -13,12 +13,12 @@ use millpond_actors::query::{QueryScope, TailRequest};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Workload, line};
-use crate::query_check::{self, QueryContext, RANGE};
-use crate::generator::SimRng;
 use crate::environment::EPOCH;
+use crate::generator::SimRng;
 use crate::history::Event;
-use crate::reference::{Row, apply_pipeline, row};
 use crate::node::Node;
+use crate::query_check::{self, QueryContext, RANGE};
+use crate::reference::{Row, apply_pipeline, row};
 
 /// Maximum number of existing records that a tail returns when it opens.
 const TAIL_LIMIT: u32 = 5_000;
@@ -56,7 +56,13 @@ impl TailClient {
         let text = match &mut self.filter_rng {
             Some(dice) => {
                 let now = self.workload.now();
-                let ground = QueryContext { knobs: &self.workload.knobs, from: EPOCH, to: now, anchor: now, offsets_known: false };
+                let ground = QueryContext {
+                    knobs: &self.workload.knobs,
+                    from: EPOCH,
+                    to: now,
+                    anchor: now,
+                    offsets_known: false,
+                };
                 query_check::tail(dice, ground)
             }
             None => "{app=\"sim\"}".to_owned(),

@@ -83,7 +83,11 @@ pub enum AccessError {
 
 impl AccessError {
     pub fn class(&self) -> ErrorClass {
-        if matches!(self, Self::StaleClusterState | Self::KeysNotFetched { .. }) { ErrorClass::Retry } else { ErrorClass::Refuse }
+        if matches!(self, Self::StaleClusterState | Self::KeysNotFetched { .. }) {
+            ErrorClass::Retry
+        } else {
+            ErrorClass::Refuse
+        }
     }
 
     /// Returns the name of the principal, if known.
@@ -115,11 +119,21 @@ impl AccessError {
 
     /// Returns whether authentication failed, as opposed to authorization.
     pub fn is_authentication_failure(&self) -> bool {
-        matches!(self, Self::MissingCredentials | Self::UnknownToken | Self::Expired { .. } | Self::InvalidJwt { .. } | Self::UnknownSigningKey { .. })
+        matches!(
+            self,
+            Self::MissingCredentials
+                | Self::UnknownToken
+                | Self::Expired { .. }
+                | Self::InvalidJwt { .. }
+                | Self::UnknownSigningKey { .. }
+        )
     }
 
     /// Returns whether the request is invalid regardless of who sent it.
     pub fn is_bad_request(&self) -> bool {
-        matches!(self, Self::AmbiguousTenant { .. } | Self::InvalidTenantName | Self::TooManyTenants { .. } | Self::TokenInPath)
+        matches!(
+            self,
+            Self::AmbiguousTenant { .. } | Self::InvalidTenantName | Self::TooManyTenants { .. } | Self::TokenInPath
+        )
     }
 }

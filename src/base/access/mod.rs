@@ -3,9 +3,9 @@
 //! An [`Principal`] is the result of authenticating a token, certificate or JWT. It determines the caller's roles, tenants and visible
 //! streams. This module knows nothing about HTTP requests or routes, and `cluster` stores the tokens.
 
-mod rate_limit;
 mod authorize;
 mod error;
+mod rate_limit;
 mod redact;
 mod tenant;
 mod token;
@@ -19,9 +19,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::matcher::Matcher;
 
-pub use rate_limit::{TenantRateLimiter, RateLimit};
 pub use authorize::Operation;
 pub use error::AccessError;
+pub use rate_limit::{RateLimit, TenantRateLimiter};
 pub use redact::{REDACTED, TOKEN_PREFIX, contains_token, redact};
 pub use tenant::{AUDIT_TENANT, SINGLE_TENANT, TenantLimits, check_tenant};
 pub use token::{AccessState, Token, TokenHash};
@@ -119,7 +119,9 @@ impl Principal {
         let tenant = match named {
             Some(named) => self.check_requested_tenant(named).map(|()| named)?,
             None if self.grant.tenants.is_empty() => SINGLE_TENANT,
-            None if own().count() > 1 => return Err(AccessError::AmbiguousTenant { tenants: own().cloned().collect() }),
+            None if own().count() > 1 => {
+                return Err(AccessError::AmbiguousTenant { tenants: own().cloned().collect() });
+            }
             None => own().next().map_or(AUDIT_TENANT, String::as_str),
         };
         if tenant == AUDIT_TENANT {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::id::{BootId, NodeId};
-use crate::limits::{USAGE_REPORT_TTL, ALLOWANCE_WINDOW};
+use crate::limits::{ALLOWANCE_WINDOW, USAGE_REPORT_TTL};
 
 const SECOND: i128 = 1_000_000_000;
 
@@ -106,7 +106,14 @@ impl TenantRateLimiter {
 
     /// Records the total bytes that another node has admitted in its incarnation, as reported by that node or relayed by a third. `is_new`
     /// means that this is the first report about that incarnation, so it is unknown when the bytes were admitted.
-    pub fn record_peer_usage(&mut self, now: Duration, node: NodeId, report: (BootId, u64), is_new: bool, rate: RateLimit) {
+    pub fn record_peer_usage(
+        &mut self,
+        now: Duration,
+        node: NodeId,
+        report: (BootId, u64),
+        is_new: bool,
+        rate: RateLimit,
+    ) {
         self.refill(now, rate);
         let (boot, spent) = report;
         let before = self.others.get(&node).copied();

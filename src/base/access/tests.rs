@@ -34,8 +34,9 @@ fn writes_go_to_the_named_tenant_or_the_principals_only_tenant() {
 
 #[test]
 fn a_query_covers_the_named_tenants_or_all_permitted_ones() {
-    let asks =
-        |principal: Principal, named| principal.query_tenants(named).map(|request| request.unwrap_or_else(|| "all".to_owned()));
+    let asks = |principal: Principal, named| {
+        principal.query_tenants(named).map(|request| request.unwrap_or_else(|| "all".to_owned()))
+    };
     assert_eq!(asks(reader_of(&[]), None), Ok("all".to_owned()));
     assert_eq!(asks(reader_of(&[]), Some("b|a|b")), Ok("a|b".to_owned()));
     assert_eq!(asks(reader_of(&["a", "b"]), None), Ok("a|b".to_owned()));
@@ -61,7 +62,8 @@ fn a_token_is_valid_until_it_expires() {
 
 #[test]
 fn no_principal_can_write_to_the_audit_log() {
-    let refused = |principal: Principal, named| matches!(principal.write_tenant(named), Err(AccessError::WritesAudit { .. }));
+    let refused =
+        |principal: Principal, named| matches!(principal.write_tenant(named), Err(AccessError::WritesAudit { .. }));
     assert!(refused(Principal::anonymous_admin(), Some(AUDIT_TENANT)));
     assert!(refused(reader_of(&[AUDIT_TENANT]), None) && refused(reader_of(&["a", AUDIT_TENANT]), Some(AUDIT_TENANT)));
     assert_eq!(reader_of(&["a", AUDIT_TENANT]).write_tenant(None), Ok("a"));

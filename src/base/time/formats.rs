@@ -288,7 +288,12 @@ impl<'a> TimestampParser<'a> {
             self.eat(separator)?;
             let (year, 4) = self.number(4)? else { return None };
             self.eat(b':').or_else(|| self.eat(b' '))?;
-            return self.clock(TimestampParts { year: Some(year), month: month + 1, day: first, ..TimestampParts::default() });
+            return self.clock(TimestampParts {
+                year: Some(year),
+                month: month + 1,
+                day: first,
+                ..TimestampParts::default()
+            });
         }
         let (second, _) = self.number(2)?;
         self.eat(separator)?;
@@ -302,7 +307,13 @@ impl<'a> TimestampParser<'a> {
         self.eat(b' ')?;
         // With dots the day comes first, unless that is impossible.
         let is_unordered = separator != b'.' || second > 12;
-        self.clock(TimestampParts { year: Some(year), day: first, month: second, is_unordered, ..TimestampParts::default() })
+        self.clock(TimestampParts {
+            year: Some(year),
+            day: first,
+            month: second,
+            is_unordered,
+            ..TimestampParts::default()
+        })
     }
 
     /// Parses a timestamp that starts with a weekday or month name.
@@ -478,7 +489,8 @@ impl<'a> TimestampParser<'a> {
             return;
         }
         let before = self.0;
-        let is_name = self.eat(b' ').is_some() && self.peek_word().len() > 1 && candidate_offsets(self.peek_word()).is_some();
+        let is_name =
+            self.eat(b' ').is_some() && self.peek_word().len() > 1 && candidate_offsets(self.peek_word()).is_some();
         if is_name {
             self.word();
         } else {
@@ -650,7 +662,11 @@ mod tests {
             ("2026-12-21 20:00:00 UTC [12] LOG: x", 23),
             ("2026/12/21 20:00:00 [error] 7#7: x", 19),
         ] {
-            assert_eq!(time_context().parse_start_unambiguous(line.as_bytes()).map(|(_, length)| length), Some(length), "{line}");
+            assert_eq!(
+                time_context().parse_start_unambiguous(line.as_bytes()).map(|(_, length)| length),
+                Some(length),
+                "{line}"
+            );
         }
         assert_eq!(time_context().parse_start_unambiguous(b"2026-12-21 20:00:00abc"), None);
     }

@@ -14,8 +14,8 @@ use super::super::selection::RowSelection;
 use super::super::values::VariableValues;
 use super::super::{BlockError, get_or_try_init};
 use super::groups::GroupVisitor;
-use super::tokenize::QUOTED;
 use super::read::TemplatedText;
+use super::tokenize::QUOTED;
 
 /// The character class that all values of a variable belong to. Each string class, from `Plain` on, includes the ones before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -93,7 +93,9 @@ impl RelevantVariables<'_> {
         mut ask: impl FnMut(&[u8]) -> Result<Option<u32>, BlockError>,
     ) -> Result<Option<u32>, BlockError> {
         if !self.by_codes.is_empty() {
-            let word = |all, (_, values): &(_, VariableValues<'_>)| all * values.dictionary_len().unwrap_or(1) + values.code(rank);
+            let word = |all, (_, values): &(_, VariableValues<'_>)| {
+                all * values.dictionary_len().unwrap_or(1) + values.code(rank)
+            };
             let combination = self.variables.iter().fold(0, word);
             if let Some(known) = self.by_codes[combination] {
                 return Ok(known);
@@ -158,7 +160,9 @@ impl TemplatedText {
                     Ok(classifier.class(stream, line))
                 };
                 let class = match held {
-                    ClassifyStrategy::ByVariables(relevant) if !(relevant.unless_escaped && get_or_try_init(&escaped, || self.escaped())?[at]) => {
+                    ClassifyStrategy::ByVariables(relevant)
+                        if !(relevant.unless_escaped && get_or_try_init(&escaped, || self.escaped())?[at]) =>
+                    {
                         relevant.class(kinds.rank(at), ask)?
                     }
                     ClassifyStrategy::ByVariables(_) | ClassifyStrategy::PerLine => {
@@ -183,8 +187,15 @@ impl TemplatedText {
     }
 
     /// Determines how to classify a template's lines, using the line with this rank as the sample.
-    fn classify_strategy(&self, kind: usize, rank: usize, classifier: &mut dyn LineClassifier) -> Result<ClassifyStrategy<'_>, BlockError> {
-        let Some(template) = kind.checked_sub(1).map(|number| &self.templates[number]) else { return Ok(ClassifyStrategy::PerLine) };
+    fn classify_strategy(
+        &self,
+        kind: usize,
+        rank: usize,
+        classifier: &mut dyn LineClassifier,
+    ) -> Result<ClassifyStrategy<'_>, BlockError> {
+        let Some(template) = kind.checked_sub(1).map(|number| &self.templates[number]) else {
+            return Ok(ClassifyStrategy::PerLine);
+        };
         let (mut line, mut varying, mut numbers) = (Vec::new(), Vec::new(), Vec::new());
         let (mut variable, mut unless_escaped) = (template.first, false);
         for byte in self.template(template) {
@@ -211,7 +222,9 @@ impl TemplatedText {
             variable += 1;
         }
         let line = String::from_utf8(line).map_err(|_| BlockError::Malformed { part: "lines" })?;
-        let Some(telling) = classifier.relevant_variables(&line, &varying) else { return Ok(ClassifyStrategy::PerLine) };
+        let Some(telling) = classifier.relevant_variables(&line, &varying) else {
+            return Ok(ClassifyStrategy::PerLine);
+        };
         let open = |at: usize| Ok((varying[at].span.clone(), self.open_values(numbers[at])?));
         let variables = telling.into_iter().map(open).collect::<Result<Vec<_>, BlockError>>()?;
         let combinations = variables.iter().try_fold(1, |all, (_, values)| {

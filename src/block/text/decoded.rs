@@ -5,9 +5,9 @@ use millpond_base::mutant;
 
 use super::super::BlockError;
 use super::super::grouping::RowGrouping;
-use super::super::values::{SLACK, PackedValue, overwrite};
-use super::tokenize::{LineTokenizer, QUOTED};
+use super::super::values::{PackedValue, SLACK, overwrite};
 use super::read::{Template, TemplatedText};
+use super::tokenize::{LineTokenizer, QUOTED};
 
 /// The fully decoded lines of one template. Long values are stored in a pool owned by the caller.
 #[derive(Debug)]
@@ -107,7 +107,8 @@ enum TemplateLines {
 
 impl TokenizedLines {
     pub(in super::super) fn new(text: &TemplatedText) -> Result<Self, BlockError> {
-        let (kinds, mut pool, mut cutter, mut bytes) = (text.grouping()?.clone(), Vec::new(), LineTokenizer::default(), 0);
+        let (kinds, mut pool, mut cutter, mut bytes) =
+            (text.grouping()?.clone(), Vec::new(), LineTokenizer::default(), 0);
         text.values.read_texts()?;
         let raw = (0..text.raw_rows).map(|rank| text.raw_line(rank).map(Vec::from));
         let mut lines = vec![TemplateLines::Whole(raw.collect::<Result<_, _>>()?)];
@@ -125,7 +126,11 @@ impl TokenizedLines {
             // Re-tokenize lines that an older build split by different rules.
             let is_current =
                 whole.clone().take(1).all(|line| cutter.tokenize(&line, |_, _| {}) == Some(unpacked.template()));
-            lines.push(if is_current { TemplateLines::Tokenized(unpacked) } else { TemplateLines::Whole(whole.collect()) });
+            lines.push(if is_current {
+                TemplateLines::Tokenized(unpacked)
+            } else {
+                TemplateLines::Whole(whole.collect())
+            });
         }
         Ok(Self { kinds, lines, pool })
     }

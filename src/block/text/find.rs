@@ -11,11 +11,11 @@ use millpond_base::mutant;
 use super::super::BlockError;
 use super::super::masks::{WINDOW, is, mask, ones};
 use super::super::selection::RowSelection;
-use super::super::values::{FEW_VALUES, ValueHint, Hit, Hits, ValuePredicate};
-use super::tokenize::{QUOTED, WORD, variables};
-use super::read::{Template, TemplatedText};
+use super::super::values::{FEW_VALUES, Hit, Hits, ValueHint, ValuePredicate};
 use super::needles::Needles;
-use super::patterns::{WordMatch, WordCondition};
+use super::patterns::{WordCondition, WordMatch};
+use super::read::{Template, TemplatedText};
+use super::tokenize::{QUOTED, WORD, variables};
 
 /// For at most this many rows, reconstructing the lines is cheaper than searching the whole block.
 const FEW_ROWS: usize = 32;
@@ -97,7 +97,12 @@ impl SubstringSearch for Needles {
 /// strings must not be empty.
 ///
 /// A match that crosses the end of a piece is ignored. The rest of that piece can be skipped, because no other match ends earlier.
-pub(in super::super) fn mark_pieces(needles: &impl SubstringSearch, text: &[u8], ends: &[u32], mut mark: impl FnMut(usize)) {
+pub(in super::super) fn mark_pieces(
+    needles: &impl SubstringSearch,
+    text: &[u8],
+    ends: &[u32],
+    mut mark: impl FnMut(usize),
+) {
     let Some(last) = ends.last() else { return };
     let text = &text[..*last as usize];
     let (mut from, mut piece) = (0, 0);
@@ -113,7 +118,12 @@ pub(in super::super) fn mark_pieces(needles: &impl SubstringSearch, text: &[u8],
 
 impl TemplatedText {
     /// Keeps the rows whose line contains the non-empty `text`, or, if `holds` is false, those whose line does not.
-    pub(in super::super) fn retain(&self, text: &Finder<'_>, holds: bool, rows: &mut RowSelection) -> Result<(), BlockError> {
+    pub(in super::super) fn retain(
+        &self,
+        text: &Finder<'_>,
+        holds: bool,
+        rows: &mut RowSelection,
+    ) -> Result<(), BlockError> {
         match Needles::new(vec![text.needle().to_vec()]) {
             Some(needles) => self.retain_any(&needles, holds, rows),
             None => Ok(()),
@@ -132,14 +142,20 @@ impl TemplatedText {
     }
 
     /// Keeps the rows whose line passes the filter.
-    pub(in super::super) fn filter_lines(&self, check: &dyn LinePredicate, rows: &mut RowSelection) -> Result<(), BlockError> {
+    pub(in super::super) fn filter_lines(
+        &self,
+        check: &dyn LinePredicate,
+        rows: &mut RowSelection,
+    ) -> Result<(), BlockError> {
         if let Some((needles, holds)) = check.exact_needles() {
             return self.retain_any(needles, holds, rows);
         }
         let text = check.required_literal().filter(|_| rows.len() > FEW_ROWS);
         let needles = text.and_then(|text| Some((text, Needles::new(vec![text.needle().to_vec()])?)));
         let Some((text, needles)) = needles else {
-            return self.keep(rows, &self.apply_predicate_to_templates(check, self.unknown(rows)?), true, |line| check.matches_line(line));
+            return self.keep(rows, &self.apply_predicate_to_templates(check, self.unknown(rows)?), true, |line| {
+                check.matches_line(line)
+            });
         };
         let verdict = |value: &[u8]| {
             let is_inside = |reach: usize| {
@@ -152,15 +168,23 @@ impl TemplatedText {
     }
 
     /// Refines the matches for a filter's literal by evaluating the filter on each template.
-    fn apply_predicate_to_templates(&self, check: &dyn LinePredicate, mut held: Vec<TemplateHits>) -> Vec<TemplateHits> {
-        for (template, held) in self.templates.iter().zip(&mut held[1..]).filter(|(_, held)| held.coverage != HitCoverage::Marked) {
+    fn apply_predicate_to_templates(
+        &self,
+        check: &dyn LinePredicate,
+        mut held: Vec<TemplateHits>,
+    ) -> Vec<TemplateHits> {
+        for (template, held) in
+            self.templates.iter().zip(&mut held[1..]).filter(|(_, held)| held.coverage != HitCoverage::Marked)
+        {
             held.coverage = match check.matches_template(self.template(template)) {
                 Some(true) => HitCoverage::All,
                 Some(false) => {
                     *held = TemplateHits::default();
                     HitCoverage::Marked
                 }
-                None if held.coverage == HitCoverage::All && self.is_literal_isolated(template, check) => HitCoverage::Marked,
+                None if held.coverage == HitCoverage::All && self.is_literal_isolated(template, check) => {
+                    HitCoverage::Marked
+                }
                 None => HitCoverage::Unknown,
             };
         }
@@ -169,7 +193,10 @@ impl TemplatedText {
 
     /// Returns a result in which every selected line must be checked. Templates without selected rows have no matches.
     fn unknown(&self, rows: &RowSelection) -> Result<Vec<TemplateHits>, BlockError> {
-        let held = |is_asked| TemplateHits { coverage: if is_asked { HitCoverage::Unknown } else { HitCoverage::Marked }, ..TemplateHits::default() };
+        let held = |is_asked| TemplateHits {
+            coverage: if is_asked { HitCoverage::Unknown } else { HitCoverage::Marked },
+            ..TemplateHits::default()
+        };
         Ok(self.selected_templates(rows)?.into_iter().map(held).collect())
     }
 
@@ -187,8 +214,14 @@ impl TemplatedText {
 
     /// Searches the raw lines (entry 0) and each template (the following entries). If an occurrence alone is not enough for a match,
     /// `verdict` evaluates each value that contains one.
-    fn find_hits(&self, needles: &Needles, verdict: Option<ValuePredicate<'_>>, rows: &RowSelection) -> Result<Vec<TemplateHits>, BlockError> {
-        let (mut held, request) = (vec![TemplateHits::default(); self.templates.len() + 1], self.selected_templates(rows)?);
+    fn find_hits(
+        &self,
+        needles: &Needles,
+        verdict: Option<ValuePredicate<'_>>,
+        rows: &RowSelection,
+    ) -> Result<Vec<TemplateHits>, BlockError> {
+        let (mut held, request) =
+            (vec![TemplateHits::default(); self.templates.len() + 1], self.selected_templates(rows)?);
         // For an occurrence outside a value, the filter must see the whole line.
         let found = if verdict.is_some() { Hit::Maybe } else { Hit::Yes };
         if self.raw_rows > 0 && request[0] {
@@ -286,7 +319,13 @@ impl TemplatedText {
 
     /// Finds occurrences that are in constant text, span constant text and word variables, or may overlap a quoted variable. Marks those
     /// rows as `found`.
-    fn find_in_templates(&self, needles: &Needles, found: Hit, request: &[bool], held: &mut [TemplateHits]) -> Result<(), BlockError> {
+    fn find_in_templates(
+        &self,
+        needles: &Needles,
+        found: Hit,
+        request: &[bool],
+        held: &mut [TemplateHits],
+    ) -> Result<(), BlockError> {
         let (mut template, mut last, mut outcome) = (0, 0, Ok(()));
         needles.template_patterns.each(&self.texts, &mut |position, hit| {
             // The search restarts at the first template for each pattern.
@@ -299,7 +338,11 @@ impl TemplatedText {
             // Ignore hits that span two templates or overlap a template's length prefix.
             let is_inside = hit >= of.from as usize && hit + position.bytes.len() <= of.to as usize;
             let held = &mut held[template + 1];
-            if outcome.is_err() || !is_inside || !request[template + 1] || held.coverage == HitCoverage::All && found == Hit::Yes {
+            if outcome.is_err()
+                || !is_inside
+                || !request[template + 1]
+                || held.coverage == HitCoverage::All && found == Hit::Yes
+            {
                 return;
             }
             if position.tokens.is_empty() {
@@ -321,8 +364,9 @@ impl TemplatedText {
         let first = template.first + variables(&self.texts[template.from as usize..hit]) as u32;
         let conditions = || (first..).zip(words);
         // Start with a whole-word condition, which is the most selective.
-        let (best, words) =
-            conditions().min_by_key(|(_, words)| words.fit != WordMatch::Whole).expect("there is at least one condition");
+        let (best, words) = conditions()
+            .min_by_key(|(_, words)| words.fit != WordMatch::Whole)
+            .expect("there is at least one condition");
         let fits = match (words.fit, words.tokens.as_slice()) {
             (WordMatch::Whole, [word]) => ValueHint::Equals(word),
             (WordMatch::Suffix, [word]) => ValueHint::EndsWith(word),

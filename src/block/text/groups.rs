@@ -12,8 +12,8 @@ use super::super::grouping::RowGrouping;
 use super::super::intern_table::InternTable;
 use super::super::values::VariableValues;
 use super::super::{BlockError, get_or_try_init};
-use super::tokenize::{LineTokenizer, QUOTED, WORD};
 use super::read::TemplatedText;
+use super::tokenize::{LineTokenizer, QUOTED, WORD};
 
 /// Receives groups of similar lines.
 pub trait GroupVisitor {
@@ -161,7 +161,8 @@ impl<'a> CachedTextReader<'a> {
     fn tokenize_raw_lines(&self) -> Result<TokenizedRawLines, BlockError> {
         let (ends, raw) = self.text.raw()?;
         let (mut known, mut templates, mut seen, mut start) = (InternTable::default(), Vec::new(), vec![0], 0);
-        let mut untold = TokenizedRawLines { templates: Vec::with_capacity(ends.len()), spans: Vec::new(), ends: vec![0] };
+        let mut untold =
+            TokenizedRawLines { templates: Vec::with_capacity(ends.len()), spans: Vec::new(), ends: vec![0] };
         let mut cutter = LineTokenizer::default();
         for end in ends {
             let (text, from, before) = (&raw[start..*end as usize], templates.len(), untold.spans.len());
@@ -366,7 +367,9 @@ impl<'a> LineGrouper<'a> {
             Some((_, number, GroupKey::Unique)) => put(key, b'i', number),
             Some((_, _, GroupKey::AdHocTemplate(number))) => put(key, b'u', number as usize),
             // A nested quoted string may differ in more than words.
-            Some((texts, number, GroupKey::Template(template))) if texts.has_quoted_variables(template) => put(key, b'i', number),
+            Some((texts, number, GroupKey::Template(template))) if texts.has_quoted_variables(template) => {
+                put(key, b'i', number)
+            }
             Some((_, _, GroupKey::Template(template))) => put(key, b't', template),
             None => {
                 let start = key.len();
@@ -378,7 +381,11 @@ impl<'a> LineGrouper<'a> {
     }
 
     /// Returns the string number and grouping key of a row's quoted variable, or `None` if it is not stored as a string.
-    fn text_of(&self, variable: u32, row: usize) -> Result<Option<(&CachedTextReader<'a>, usize, GroupKey)>, BlockError> {
+    fn text_of(
+        &self,
+        variable: u32,
+        row: usize,
+    ) -> Result<Option<(&CachedTextReader<'a>, usize, GroupKey)>, BlockError> {
         let number = self.lines.values(variable)?.text(self.lines.kinds.rank(row));
         let Some((texts, number)) = self.texts.as_ref().zip(number) else { return Ok(None) };
         if number >= texts.text.rows() as usize {

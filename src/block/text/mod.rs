@@ -16,27 +16,27 @@
 //! A template is stored only if at least `TEMPLATE_ROWS_MIN` lines in the block share it and it has at most `TEMPLATE_VARIABLES_MAX`
 //! variables. [`tokenize`] defines which parts of a line are variables.
 
-mod groups;
-pub(super) mod tokenize;
-mod find;
-mod read;
-mod needles;
-mod decoded;
 mod classify;
+mod decoded;
+mod find;
+mod groups;
+mod needles;
 mod patterns;
+mod read;
+pub(super) mod tokenize;
 mod write;
 
 use super::frame::Column;
 use super::values::{self, StringStorage};
 
-pub use groups::{TemplateGroup, GroupVisitor};
+pub use classify::{CharClass, LineClassifier, VariableSpan};
+pub(super) use decoded::{LineInput, TokenizedLines};
 pub use find::LinePredicate;
 pub(super) use find::mark_pieces;
-pub(super) use read::{LineDecoder, TemplatedText};
-pub(super) use needles::NumericNeedles;
+pub use groups::{GroupVisitor, TemplateGroup};
 pub use needles::Needles;
-pub(super) use decoded::{TokenizedLines, LineInput};
-pub use classify::{LineClassifier, CharClass, VariableSpan};
+pub(super) use needles::NumericNeedles;
+pub(super) use read::{LineDecoder, TemplatedText};
 pub(super) use write::TextEncoder;
 
 /// The set of columns that stores one level of templated text.
@@ -68,7 +68,13 @@ static TEXTS: TextColumns = TextColumns {
     raw_lengths: Column::TextRawLengths,
     raw: Column::TextRaw,
     values: values::ValueColumns {
-        of: [Column::TextEncodings, Column::TextNumbers, Column::TextIncompressible, Column::TextIndexes, Column::TextHex],
+        of: [
+            Column::TextEncodings,
+            Column::TextNumbers,
+            Column::TextIncompressible,
+            Column::TextIndexes,
+            Column::TextHex,
+        ],
         texts: StringStorage::Whole(Column::WordLengths, Column::Words),
     },
 };

@@ -6,8 +6,8 @@ use std::ops::Range;
 use aho_corasick::AhoCorasick;
 use memchr::memmem::Finder;
 
-use super::tokenize::is_word;
 use super::patterns::TemplatePatterns;
+use super::tokenize::is_word;
 
 /// A set of non-empty search strings.
 #[derive(Clone, Debug)]

@@ -12,8 +12,8 @@ use aho_corasick::AhoCorasick;
 use memchr::memmem::Finder;
 use millpond_base::mutant;
 
-use super::tokenize::{QUOTED, WORD, is_word};
 use super::needles::{NumericNeedles, build_automaton};
+use super::tokenize::{QUOTED, WORD, is_word};
 
 /// The part of a line's word that a search word must match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -196,11 +196,13 @@ impl TemplatePatterns {
             }
         }
         let known = known.into_iter().map(|(bytes, tokens)| {
-            let tokens: Vec<WordCondition> = tokens.into_iter().map(|(fit, tokens)| WordCondition::new(fit, tokens)).collect();
+            let tokens: Vec<WordCondition> =
+                tokens.into_iter().map(|(fit, tokens)| WordCondition::new(fit, tokens)).collect();
             let is_certain = tokens.len() <= 1 || tokens.iter().all(|tokens| tokens.tokens.len() == 1);
             TemplateMatch { bytes, tokens, is_certain }
         });
-        let uncertain = uncertain.into_iter().map(|bytes| TemplateMatch { bytes, tokens: Vec::new(), is_certain: false });
+        let uncertain =
+            uncertain.into_iter().map(|bytes| TemplateMatch { bytes, tokens: Vec::new(), is_certain: false });
         let patterns: Vec<TemplateMatch> = known.chain(uncertain).collect();
         let bytes = patterns.iter().map(|pattern_match| &pattern_match.bytes);
         let finder = if patterns.len() <= FEW_PATTERNS {
@@ -246,8 +248,9 @@ mod tests {
             let all: Vec<String> = tokens.tokens.iter().map(|word| shown(word)).collect();
             format!("{:?} {}", tokens.fit, all.join("|"))
         };
-        let pattern_match =
-            |pattern_match: &TemplateMatch| (shown(&pattern_match.bytes), pattern_match.tokens.iter().map(tokens).collect(), pattern_match.is_certain);
+        let pattern_match = |pattern_match: &TemplateMatch| {
+            (shown(&pattern_match.bytes), pattern_match.tokens.iter().map(tokens).collect(), pattern_match.is_certain)
+        };
         TemplatePatterns::new(&texts).patterns.iter().map(pattern_match).collect()
     }
 

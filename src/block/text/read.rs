@@ -11,11 +11,11 @@ use super::super::column::{ColumnReader, read_lengths};
 use super::super::frame::BlockContainer;
 use super::super::grouping::RowGrouping;
 use super::super::selection::RowSelection;
-use super::super::values::{FEW_VALUES, SLACK, EncodingIndex, ValuesReader, VariableValues};
+use super::super::values::{EncodingIndex, FEW_VALUES, SLACK, ValuesReader, VariableValues};
 use super::super::{BlockError, get_or_try_init};
 use super::TextColumns;
-use super::tokenize::{self, QUOTED, WORD};
 use super::decoded::DecodedTemplate;
+use super::tokenize::{self, QUOTED, WORD};
 
 /// One template, as a byte range of the templates column.
 #[derive(Clone, Copy, Debug)]

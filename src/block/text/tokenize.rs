@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use millpond_base::limits::TEMPLATE_VARIABLES_MAX;
 
-use super::super::masks::{WINDOW, is, characters, mask, within};
+use super::super::masks::{WINDOW, characters, is, mask, within};
 use super::super::values::overwrite;
 
 /// The placeholder for a word that contains a digit.
@@ -56,7 +56,12 @@ fn quoted_end(padded: &[u8], mut at: usize) -> (usize, bool) {
 /// Calls `visit` for each variable that starts in the window at `at`, which must not be inside a word. Quotes before `paired` are already
 /// matched. Returns the position to continue from, or `None` if the line contains a placeholder byte.
 #[inline(always)]
-fn tokenize_window(padded: &[u8], at: usize, paired: &mut usize, mut visit: impl FnMut(u8, Range<usize>)) -> Option<usize> {
+fn tokenize_window(
+    padded: &[u8],
+    at: usize,
+    paired: &mut usize,
+    mut visit: impl FnMut(u8, Range<usize>),
+) -> Option<usize> {
     let window = window(padded, at);
     let digits = mask(window, |bytes| within(bytes, b'0', b'9'));
     let characters = mask(window, |bytes| characters(bytes) | within(bytes, 0x80, 0xff));

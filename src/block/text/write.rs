@@ -5,12 +5,12 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::column::put;
 use super::super::frame::Column;
-use super::super::ids::IdMinimizers;
 use super::super::grouping;
+use super::super::ids::IdMinimizers;
 use super::super::intern_table::InternTable;
-use super::super::values::{Interner, ValuesEncoder, PackedValue};
+use super::super::values::{Interner, PackedValue, ValuesEncoder};
 use super::tokenize::{LineTokenizer, QUOTED};
-use super::{TextColumns, LineInput};
+use super::{LineInput, TextColumns};
 
 /// The pseudo-template for a line that cannot be tokenized: the whole line is one value. Never stored.
 const WHOLE_LINE_TEMPLATE: &[u8] = &[QUOTED];

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use super::{PARTIAL_DICTIONARY_LEN_MAX, PackedValue, DICTIONARY_LEN_MAX};
+use super::{DICTIONARY_LEN_MAX, PARTIAL_DICTIONARY_LEN_MAX, PackedValue};
 
 /// The estimated compressed size of one byte of text, in bits.
 const BITS_PER_BYTE: u64 = 5;
@@ -164,6 +164,7 @@ fn hex(values: &[PackedValue], pool: &[u8]) -> Option<u8> {
     let digits = u8::try_from(values[0].len()).ok().filter(|digits| *digits >= 4)?;
     // Digits and letters alternate randomly, so branching on them would be slow.
     let and_digit = |all: bool, byte: &u8| all & (byte.is_ascii_digit() | (b'a'..=b'f').contains(byte));
-    let fits = |value: &PackedValue| value.len() == usize::from(digits) && value.text(pool).iter().fold(true, and_digit);
+    let fits =
+        |value: &PackedValue| value.len() == usize::from(digits) && value.text(pool).iter().fold(true, and_digit);
     values.iter().all(fits).then_some(digits)
 }

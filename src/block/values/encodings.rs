@@ -6,7 +6,8 @@ use super::super::BlockError;
 use super::super::column::ColumnReader;
 use super::super::planes::PlaneLayout;
 use super::{
-    PARTIAL_DICTIONARY, PARTIAL_DICTIONARY_LEN_MAX, DIGITS_MAX, HEX, NUMBERS, CONSTANT, DELTAS, ValueEncoding, ValuesReader, STRING_TAGS, DICTIONARY, DICTIONARY_LEN_MAX, malformed,
+    CONSTANT, DELTAS, DICTIONARY, DICTIONARY_LEN_MAX, DIGITS_MAX, HEX, NUMBERS, PARTIAL_DICTIONARY,
+    PARTIAL_DICTIONARY_LEN_MAX, STRING_TAGS, ValueEncoding, ValuesReader, malformed,
 };
 
 /// An offset into each value column.
@@ -107,11 +108,17 @@ impl<'a> EncodingCursor<'a> {
                 let indexes = take(&mut self.offsets.indexes, usize::from(planes).checked_mul(count)?)?;
                 self.offsets.encodings = (all.len() - shapes.0.len()) as u32;
                 let dictionary = self.plain(distinct as usize)?;
-                Some(KEEP.then(|| ValueEncoding::Dictionary { count: distinct, planes, indexes, dictionary: Box::new(dictionary) }))
+                Some(KEEP.then(|| ValueEncoding::Dictionary {
+                    count: distinct,
+                    planes,
+                    indexes,
+                    dictionary: Box::new(dictionary),
+                }))
             }
             PARTIAL_DICTIONARY => {
-                let common =
-                    u32::try_from(shapes.varint()?).ok().filter(|common| *common as usize <= PARTIAL_DICTIONARY_LEN_MAX.min(count))?;
+                let common = u32::try_from(shapes.varint()?)
+                    .ok()
+                    .filter(|common| *common as usize <= PARTIAL_DICTIONARY_LEN_MAX.min(count))?;
                 let rest = u32::try_from(shapes.varint()?).ok().filter(|rest| *rest as usize <= count)?;
                 let indexes = take(&mut self.offsets.indexes, count)?;
                 self.offsets.encodings = (all.len() - shapes.0.len()) as u32;

@@ -3,12 +3,12 @@
 use millpond_base::mutant;
 
 use super::super::BlockError;
-use super::super::selection::RowSelection;
 use super::super::planes::PlaneNumbers;
-use super::super::text::{NumericNeedles, Needles, mark_pieces};
+use super::super::selection::RowSelection;
+use super::super::text::{Needles, NumericNeedles, mark_pieces};
 use super::read::VariableValues;
 use super::value::write_number;
-use super::{ValueEncoding, EncodingIndex, ValuesReader, DecodedStrings, StringStorage, malformed};
+use super::{DecodedStrings, EncodingIndex, StringStorage, ValueEncoding, ValuesReader, malformed};
 
 /// Whether a value or line matches a search.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -114,7 +114,12 @@ fn positions_with_codes(dictionary: &Hits, low: &[u8], word_at: impl Fn(usize) -
 
 impl VariableValues<'_> {
     /// Calls `visit` with the position of each matching value.
-    fn positions(&self, fits: ValueHint<'_>, hit: ValuePredicate<'_>, visit: &mut dyn FnMut(usize, Hit)) -> Result<(), BlockError> {
+    fn positions(
+        &self,
+        fits: ValueHint<'_>,
+        hit: ValuePredicate<'_>,
+        visit: &mut dyn FnMut(usize, Hit),
+    ) -> Result<(), BlockError> {
         match self {
             Self::Constant(value, count) => {
                 let hit = hit(value);
@@ -140,7 +145,12 @@ impl VariableValues<'_> {
         Ok(())
     }
 
-    fn find_by_decoding(&self, count: usize, hit: ValuePredicate<'_>, visit: &mut dyn FnMut(usize, Hit)) -> Result<(), BlockError> {
+    fn find_by_decoding(
+        &self,
+        count: usize,
+        hit: ValuePredicate<'_>,
+        visit: &mut dyn FnMut(usize, Hit),
+    ) -> Result<(), BlockError> {
         let mut value = Vec::new();
         for at in 0..count {
             value.clear();

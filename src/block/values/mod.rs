@@ -32,9 +32,9 @@
 //! bytes.
 
 mod choose;
+mod encodings;
 mod find;
 mod read;
-mod encodings;
 #[cfg(test)]
 mod tests;
 mod value;
@@ -45,16 +45,16 @@ use std::cell::{Cell, OnceCell, RefCell};
 use bytes::Bytes;
 
 use super::column::{ColumnReader, read_lengths};
-use super::frame::{Column, BlockContainer, LazyColumn};
-use super::selection::RowSelection;
+use super::frame::{BlockContainer, Column, LazyColumn};
 use super::planes::PlaneLayout;
+use super::selection::RowSelection;
 use super::text::{self, CharClass, LineDecoder, TemplatedText};
 use super::{BlockError, get_or_try_init};
 
-pub(super) use find::{ValueHint, Hit, Hits, ValuePredicate};
-pub(super) use read::VariableValues;
 pub(super) use encodings::{EncodingCursor, EncodingIndex};
-pub(super) use value::{Interner, SLACK, PackedValue, overwrite};
+pub(super) use find::{Hit, Hits, ValueHint, ValuePredicate};
+pub(super) use read::VariableValues;
+pub(super) use value::{Interner, PackedValue, SLACK, overwrite};
 pub(super) use write::ValuesEncoder;
 
 const CONSTANT: u8 = 0;
@@ -64,7 +64,8 @@ const HEX: u8 = 3;
 const DICTIONARY: u8 = 5;
 const PARTIAL_DICTIONARY: u8 = 6;
 /// The encoding tag for each character class of strings.
-const STRING_TAGS: [(u8, CharClass); 4] = [(4, CharClass::Text), (7, CharClass::Plain), (8, CharClass::Escaped), (9, CharClass::Quoted)];
+const STRING_TAGS: [(u8, CharClass); 4] =
+    [(4, CharClass::Text), (7, CharClass::Plain), (8, CharClass::Escaped), (9, CharClass::Quoted)];
 /// The most digits in an integer value: 10^19 fits in 64 bits.
 const DIGITS_MAX: usize = 19;
 /// Values are decoded individually if fewer than one in this many is requested.
@@ -306,15 +307,18 @@ impl ValueEncoding {
     pub(super) fn dictionary_len(&self) -> Option<usize> {
         match self {
             Self::Dictionary { count, .. } => Some(*count as usize),
-            Self::Constant { .. } | Self::Numbers { .. } | Self::Hex { .. } | Self::DecodedStrings { .. } | Self::PartialDictionary { .. } => {
-                None
-            }
+            Self::Constant { .. }
+            | Self::Numbers { .. }
+            | Self::Hex { .. }
+            | Self::DecodedStrings { .. }
+            | Self::PartialDictionary { .. } => None,
         }
     }
 
     /// Returns the character class of all values. `quoted` is true for a quoted variable and false for a word.
     pub(super) fn char_class(&self, stored: &ValuesReader, quoted: bool) -> Result<CharClass, BlockError> {
-        let (digits, word) = if quoted { (CharClass::Plain, CharClass::Plain) } else { (CharClass::Digits, CharClass::Word) };
+        let (digits, word) =
+            if quoted { (CharClass::Plain, CharClass::Plain) } else { (CharClass::Digits, CharClass::Word) };
         Ok(match self {
             Self::Constant { from, to } => {
                 let value = stored.encodings()?.get(*from as usize..*to as usize).ok_or_else(malformed)?;

@@ -7,7 +7,7 @@ use super::super::column::unzigzag;
 use super::super::masks::{WINDOW, all_within, ones};
 use super::super::planes::PlaneNumbers;
 use super::value::{PackedValue, write_number};
-use super::{Hit, ValueEncoding, LazyStrings, ValueColumn, ValuesReader, malformed};
+use super::{Hit, LazyStrings, ValueColumn, ValueEncoding, ValuesReader, malformed};
 
 /// Random access to the values of one variable.
 #[derive(Debug)]
@@ -91,7 +91,11 @@ impl DictionaryCodes<'_> {
 
 impl ValueEncoding {
     /// Opens `count` values with this encoding, reading the columns they need.
-    pub(in super::super) fn open<'a>(&self, stored: &'a ValuesReader, count: usize) -> Result<VariableValues<'a>, BlockError> {
+    pub(in super::super) fn open<'a>(
+        &self,
+        stored: &'a ValuesReader,
+        count: usize,
+    ) -> Result<VariableValues<'a>, BlockError> {
         self.open_with(stored, count, None)
     }
 
@@ -105,7 +109,11 @@ impl ValueEncoding {
     }
 
     /// Like `index`, for a partial dictionary. Also returns the index of the rare values.
-    pub(super) fn partial_codes<'a>(&self, stored: &'a ValuesReader, count: usize) -> Result<(&'a [u8], RareValueIndex), BlockError> {
+    pub(super) fn partial_codes<'a>(
+        &self,
+        stored: &'a ValuesReader,
+        count: usize,
+    ) -> Result<(&'a [u8], RareValueIndex), BlockError> {
         let Self::PartialDictionary { indexes, both } = self else { return Err(malformed()) };
         let indexes = stored.part(ValueColumn::Indexes, *indexes, count)?;
         let (mut rare, mut others) = (Vec::with_capacity(count / WINDOW + 1), 0);
@@ -125,8 +133,12 @@ impl ValueEncoding {
     ) -> Result<Option<(VariableValues<'a>, usize)>, BlockError> {
         Ok(match self {
             Self::Constant { .. } => Some((self.open(stored, count)?, 1)),
-            Self::Dictionary { count, dictionary, .. } => Some((dictionary.open(stored, *count as usize)?, *count as usize)),
-            Self::Numbers { .. } | Self::Hex { .. } | Self::DecodedStrings { .. } | Self::PartialDictionary { .. } => None,
+            Self::Dictionary { count, dictionary, .. } => {
+                Some((dictionary.open(stored, *count as usize)?, *count as usize))
+            }
+            Self::Numbers { .. } | Self::Hex { .. } | Self::DecodedStrings { .. } | Self::PartialDictionary { .. } => {
+                None
+            }
         })
     }
 
@@ -138,13 +150,19 @@ impl ValueEncoding {
         known: Option<&'a [Hit]>,
     ) -> Result<VariableValues<'a>, BlockError> {
         Ok(match self {
-            Self::Constant { from, to } => VariableValues::Constant(stored.part(ValueColumn::Encodings, *from, (to - from) as usize)?, count),
+            Self::Constant { from, to } => {
+                VariableValues::Constant(stored.part(ValueColumn::Encodings, *from, (to - from) as usize)?, count)
+            }
             Self::Numbers { delta, digits, min, planes, numbers, incompressible } => {
                 let (packed, random) = planes.counts();
                 let packed = stored.part(ValueColumn::Numbers, *numbers, packed * count)?;
                 let random = stored.part(ValueColumn::Incompressible, *incompressible, random * count)?;
                 let read = planes.read(packed, random, count).ok_or_else(malformed)?;
-                if *delta { decode_deltas(*digits, *min, read) } else { VariableValues::Numbers((*digits).into(), *min, read) }
+                if *delta {
+                    decode_deltas(*digits, *min, read)
+                } else {
+                    VariableValues::Numbers((*digits).into(), *min, read)
+                }
             }
             Self::Hex { digits, hex } => {
                 let bytes = usize::from(*digits).div_ceil(2) * count;
@@ -153,7 +171,9 @@ impl ValueEncoding {
             Self::DecodedStrings { first, .. } => {
                 let first = *first as usize;
                 match known {
-                    Some(known) => VariableValues::SearchResults(known.get(first..first + count).ok_or_else(malformed)?),
+                    Some(known) => {
+                        VariableValues::SearchResults(known.get(first..first + count).ok_or_else(malformed)?)
+                    }
                     None => VariableValues::Texts(first, count, stored.single_texts()),
                 }
             }
@@ -168,7 +188,13 @@ impl ValueEncoding {
                 let dictionary = common.1.open_with(stored, counts.0, known)?;
                 let rest = rest.1.open_with(stored, counts.1, known)?;
                 let (indexes, rare) = self.partial_codes(stored, count)?;
-                VariableValues::PartialDictionary(Box::new(PartialDictionary { entries: dictionary, rest, count: counts.0, indexes, rare }))
+                VariableValues::PartialDictionary(Box::new(PartialDictionary {
+                    entries: dictionary,
+                    rest,
+                    count: counts.0,
+                    indexes,
+                    rare,
+                }))
             }
         })
     }
@@ -225,7 +251,11 @@ impl VariableValues<'_> {
     }
 
     /// Decodes all values into `out`. The bytes of long values are appended to `pool`.
-    pub(in super::super) fn decode_all(&self, pool: &mut Vec<u8>, out: &mut Vec<PackedValue>) -> Result<(), BlockError> {
+    pub(in super::super) fn decode_all(
+        &self,
+        pool: &mut Vec<u8>,
+        out: &mut Vec<PackedValue>,
+    ) -> Result<(), BlockError> {
         match self {
             Self::Constant(_, count) => out.extend(std::iter::repeat_n(self.value(0, pool)?, *count)),
             Self::Numbers(digits, least, numbers) => numbers.each(
@@ -268,7 +298,11 @@ impl VariableValues<'_> {
     fn value(&self, at: usize, pool: &mut Vec<u8>) -> Result<PackedValue, BlockError> {
         let from = pool.len();
         self.write(at, pool)?;
-        if pool.len() <= BLOCK_DECOMPRESSED_BYTES_MAX { Ok(PackedValue::appended(pool, from)) } else { Err(malformed()) }
+        if pool.len() <= BLOCK_DECOMPRESSED_BYTES_MAX {
+            Ok(PackedValue::appended(pool, from))
+        } else {
+            Err(malformed())
+        }
     }
 
     /// Returns the string number of a value, or `None` if it is not stored as a string.

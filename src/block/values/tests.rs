@@ -1,6 +1,6 @@
 use proptest::prelude::*;
 
-use super::super::frame::{Column, BlockContainer, BlockWriter, BlockHeader};
+use super::super::frame::{BlockContainer, BlockHeader, BlockWriter, Column};
 use super::*;
 
 static COLUMNS: ValueColumns = ValueColumns {
@@ -85,7 +85,10 @@ fn values_get_the_expected_encoding_and_round_trip() {
         (tag_of(CharClass::Text), texts(&["a\n", "b\\c"])),
         (tag_of(CharClass::Plain), texts(&["12345678901234567890", "1"])),
         (HEX, texts(&["00c0ffee0", "1234567ab", "fffffffff"])),
-        (PARTIAL_DICTIONARY, (0..400).map(|at| if at % 2 == 0 { "7".repeat(15) } else { random(at).to_string() }).collect()),
+        (
+            PARTIAL_DICTIONARY,
+            (0..400).map(|at| if at % 2 == 0 { "7".repeat(15) } else { random(at).to_string() }).collect(),
+        ),
     ];
     let (kinds, read) = round_trip(&columns.iter().map(|(_, column)| column.clone()).collect::<Vec<_>>());
     assert_eq!(kinds, columns.iter().map(|(kind, _)| *kind).collect::<Vec<_>>());

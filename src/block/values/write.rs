@@ -4,8 +4,11 @@ use super::super::column::{SHORT_COLUMN_BYTES, put, zigzag};
 use super::super::frame::Column;
 use super::super::planes::BytePlanes;
 use super::super::text::{CharClass, LineInput, TextEncoder};
-use super::choose::{DistinctValues, DirectEncoding, DictionaryChoice, plain};
-use super::{PARTIAL_DICTIONARY, PARTIAL_DICTIONARY_LEN_MAX, ValueColumns, HEX, NUMBERS, CONSTANT, DELTAS, STRING_TAGS, StringStorage, PackedValue, DICTIONARY, char_class_of};
+use super::choose::{DictionaryChoice, DirectEncoding, DistinctValues, plain};
+use super::{
+    CONSTANT, DELTAS, DICTIONARY, HEX, NUMBERS, PARTIAL_DICTIONARY, PARTIAL_DICTIONARY_LEN_MAX, PackedValue,
+    STRING_TAGS, StringStorage, ValueColumns, char_class_of,
+};
 
 /// Encodes variables into the value columns.
 #[derive(Debug)]
@@ -34,8 +37,18 @@ impl ValuesEncoder {
             StringStorage::Whole(..) => StringsEncoder::Whole(Vec::new(), Vec::new()),
             StringStorage::Lines(columns) => StringsEncoder::Lines(Box::new(TextEncoder::new(columns))),
         };
-        let (numbers, distinct, split_points) = (BytePlanes::default(), DistinctValues::default(), [const { Vec::new() }; 4]);
-        Self { columns, encodings: Vec::new(), numbers, indexes: Vec::new(), hex: Vec::new(), split_points, texts, distinct }
+        let (numbers, distinct, split_points) =
+            (BytePlanes::default(), DistinctValues::default(), [const { Vec::new() }; 4]);
+        Self {
+            columns,
+            encodings: Vec::new(),
+            numbers,
+            indexes: Vec::new(),
+            hex: Vec::new(),
+            split_points,
+            texts,
+            distinct,
+        }
     }
 
     /// Returns the encoded columns. Long ones are split into pieces, so that a variable can be read without the others.
@@ -57,7 +70,9 @@ impl ValuesEncoder {
                 all.extend([(*of_lengths, lengths.as_slice()), (*of_texts, texts)]);
             }
             (StringsEncoder::Lines(lines), _) => all.extend(lines.write()),
-            (StringsEncoder::Whole(..), StringStorage::Lines(_)) => unreachable!("the string encoder was created for these columns"),
+            (StringsEncoder::Whole(..), StringStorage::Lines(_)) => {
+                unreachable!("the string encoder was created for these columns")
+            }
         }
         all
     }

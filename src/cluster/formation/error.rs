@@ -1,7 +1,7 @@
 //! Errors of the handshake and of cluster formation.
 
 use millpond_base::class::ErrorClass;
-use millpond_base::id::{ClusterId, NodeId, DataDirId};
+use millpond_base::id::{ClusterId, DataDirId, NodeId};
 
 /// The reason for rejecting a peer's hello. No other messages are exchanged with a rejected peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -59,7 +59,10 @@ impl Generations {
     /// Returns the data directories whose known incarnation differs from the one in `stored`.
     pub fn restarted_peers(&self, stored: &Self) -> impl Iterator<Item = DataDirId> {
         let known = |data_dir| stored.last_seen(data_dir).map(|lived| lived.boot);
-        self.heard.iter().filter(move |(data_dir, lived)| known(**data_dir) != Some(lived.boot)).map(|(data_dir, _)| *data_dir)
+        self.heard
+            .iter()
+            .filter(move |(data_dir, lived)| known(**data_dir) != Some(lived.boot))
+            .map(|(data_dir, _)| *data_dir)
     }
 
     /// Forgets the data directories for which `keep` returns false.

@@ -14,22 +14,23 @@
 //! - Once the cluster exists, its membership decides who belongs to it, and configuration files do not. The newest membership that a node
 //!   has seen wins, from any source: it was committed, and a node that was offline may know only an older one.
 
-mod generation;
 mod arrival;
 mod build;
 mod error;
+mod generation;
 mod types;
 
 use std::collections::BTreeMap;
 
-use millpond_base::id::{BootId, ClusterId, NodeId, DataDirId};
+use millpond_base::id::{BootId, ClusterId, DataDirId, NodeId};
 
-pub use generation::{Generations, AnnouncedGeneration};
 pub use arrival::ArrivalDecision;
 pub use build::{Build, IncompatibleBuild, VersionRange};
 pub use error::{FormationError, HelloError};
+pub use generation::{AnnouncedGeneration, Generations};
 pub use types::{
-    JoinRecord, ClusterClaim, MembershipEntry, SettingsFingerprint, FormationRecord, Hello, NodeIdentity, MetadataGroup, Membership, FormationSettings, cluster_id,
+    ClusterClaim, FormationRecord, FormationSettings, Hello, JoinRecord, Membership, MembershipEntry, MetadataGroup,
+    NodeIdentity, SettingsFingerprint, cluster_id,
 };
 
 /// Describes a node that found a cluster whose membership does not list its data directory.
@@ -123,7 +124,8 @@ impl Formation {
             store: self.identity.store,
             boot,
             fingerprint: self.settings.fingerprint.clone(),
-            claim: claim.map(|(belongs, membership)| ClusterClaim { formed: belongs.formed.clone(), roll: membership.clone() }),
+            claim: claim
+                .map(|(belongs, membership)| ClusterClaim { formed: belongs.formed.clone(), roll: membership.clone() }),
             ages: Some(self.generations.clone()),
         }
     }
@@ -160,7 +162,9 @@ impl Formation {
         if accepted {
             self.generations.observe(hello.store, generations);
             let membership = self.membership.as_ref();
-            self.generations.retain_peers(|data_dir| membership.is_some_and(|membership| membership.nodes.values().any(|node| node.store == data_dir)));
+            self.generations.retain_peers(|data_dir| {
+                membership.is_some_and(|membership| membership.nodes.values().any(|node| node.store == data_dir))
+            });
         }
     }
 
@@ -173,7 +177,8 @@ impl Formation {
     pub fn on_persisted(&mut self, belonging: JoinRecord) {
         self.membership = Some(belonging.membership());
         self.identity.belongs = Some(belonging);
-        let claims = self.peers.values().filter_map(|hello| self.valid_claim(hello)).filter(|claim| self.is_ours(claim));
+        let claims =
+            self.peers.values().filter_map(|hello| self.valid_claim(hello)).filter(|claim| self.is_ours(claim));
         let latest = claims.map(|claim| &claim.roll).max_by_key(|membership| membership.applied).cloned();
         if let Some(membership) = latest {
             self.update_membership(membership);
@@ -299,7 +304,9 @@ impl Formation {
                 let recorded = membership.nodes.get(&node).map(|enrolled| enrolled.store);
                 Err(FormationError::DataDirNotRegistered { node, data_dir, cluster, recorded })
             }
-            Some(_) | None => self.stale_reported_by.map_or(Ok(()), |peer| Err(FormationError::StaleDataDir { node, data_dir, peer })),
+            Some(_) | None => {
+                self.stale_reported_by.map_or(Ok(()), |peer| Err(FormationError::StaleDataDir { node, data_dir, peer }))
+            }
         }
     }
 

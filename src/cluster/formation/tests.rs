@@ -100,7 +100,8 @@ fn a_wiped_node_does_not_join_even_if_it_meets_only_one_member() {
     assert_eq!(wiped.on_hello(hello(&member(1))), Err(refusal));
     let outside = NotMember { node: NodeId(3), data_dir: DataDirId(5), cluster, recorded: Some(data_dir_id(3)) };
     assert_eq!(wiped.decide(), FormationDecision::NotMember(outside));
-    let other_store = HelloError::WrongDataDir { node: NodeId(3), cluster, recorded: data_dir_id(3), theirs: DataDirId(5) };
+    let other_store =
+        HelloError::WrongDataDir { node: NodeId(3), cluster, recorded: data_dir_id(3), theirs: DataDirId(5) };
     assert_eq!(member(1).validate(&hello(&wiped)), Err(other_store));
 }
 
@@ -146,7 +147,10 @@ fn a_new_node_joins_once_added_even_though_its_config_lists_an_extra_node() {
     assert_eq!(fourth.decide(), FormationDecision::NotMember(outside));
     assert_eq!(member(1).validate(&hello(&fourth)), Err(HelloError::UnknownNode { node: NodeId(4) }));
     let added = membership(9, |nodes| {
-        nodes.insert(NodeId(4), MembershipEntry { store: data_dir_id(4), replica: ReplicaId(70), address: String::new() })
+        nodes.insert(
+            NodeId(4),
+            MembershipEntry { store: data_dir_id(4), replica: ReplicaId(70), address: String::new() },
+        )
     });
     member_with(1, &added).validate(&hello(&fourth)).unwrap();
     fourth.on_hello(hello(&member_with(1, &added))).unwrap();
@@ -175,7 +179,10 @@ fn a_removed_node_is_rejected_and_learns_of_its_removal() {
     let mut third = member(3);
     assert_eq!(member_with(1, &removed).validate(&hello(&third)), Err(HelloError::UnknownNode { node: NodeId(3) }));
     third.on_hello(hello(&member_with(1, &removed))).unwrap();
-    assert!(matches!(third.decide(), FormationDecision::Refuse(FormationError::DataDirNotRegistered { recorded: None, .. })));
+    assert!(matches!(
+        third.decide(),
+        FormationDecision::Refuse(FormationError::DataDirNotRegistered { recorded: None, .. })
+    ));
 }
 
 #[test]
@@ -185,7 +192,11 @@ fn a_node_rejoins_after_all_other_nodes_were_replaced() {
             nodes.remove(&NodeId(node));
             nodes.insert(
                 NodeId(node + 10),
-                MembershipEntry { store: data_dir_id(node + 10), replica: ReplicaId(node + 70), address: String::new() },
+                MembershipEntry {
+                    store: data_dir_id(node + 10),
+                    replica: ReplicaId(node + 70),
+                    address: String::new(),
+                },
             );
         }
     });
@@ -201,8 +212,9 @@ fn a_node_rejoins_after_all_other_nodes_were_replaced() {
 #[test]
 fn an_oversized_hello_is_rejected() {
     let mut swollen = hello(&member(2));
-    let nodes = (1..=65)
-        .map(|node| (NodeId(node), MembershipEntry { store: data_dir_id(node), replica: ReplicaId(node), address: String::new() }));
+    let nodes = (1..=65).map(|node| {
+        (NodeId(node), MembershipEntry { store: data_dir_id(node), replica: ReplicaId(node), address: String::new() })
+    });
     swollen.claim.as_mut().unwrap().roll = Membership { applied: Index(9), nodes: nodes.collect() };
     let mut one = member(1);
     assert_eq!(one.on_hello(swollen), Err(HelloError::TooLarge { node: NodeId(2) }));
@@ -238,7 +250,9 @@ fn two_processes_with_one_id_are_refused() {
 
 #[test]
 fn uninitialized_nodes_with_different_settings_wait_and_report_the_key() {
-    for (theirs, key) in [(fingerprint(8, 2), "name"), (fingerprint(7, 3), "nodes"), (SettingsFingerprint::default(), "name")] {
+    for (theirs, key) in
+        [(fingerprint(8, 2), "name"), (fingerprint(7, 3), "nodes"), (SettingsFingerprint::default(), "name")]
+    {
         let mut one = formation(1, 2);
         let mut other = hello(&formation(2, 2));
         other.fingerprint = theirs;
@@ -255,7 +269,8 @@ fn an_uninitialized_node_exits_if_its_settings_differ_from_the_clusters() {
     one.settings.fingerprint = fingerprint(8, 3);
     assert!(one.on_hello(hello(&member(2))).is_err());
     let FormationDecision::Refuse(why) = one.decide() else { panic!("the node should exit") };
-    let expected = FormationError::SettingMismatch { peer: NodeId(2), cluster: formed(3).cluster, key: "name".to_owned() };
+    let expected =
+        FormationError::SettingMismatch { peer: NodeId(2), cluster: formed(3).cluster, key: "name".to_owned() };
     assert_eq!(why, expected);
 }
 

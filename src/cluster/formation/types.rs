@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond_base::id::{BootId, ClusterId, Index, NodeId, ReplicaId, DataDirId};
+use millpond_base::id::{BootId, ClusterId, DataDirId, Index, NodeId, ReplicaId};
 use millpond_base::limits;
 use millpond_base::mutant;
 use serde::{Deserialize, Serialize};

@@ -4,7 +4,7 @@
 //! Operations are authorized the same way as in the HTTP routes. Access is measured by probing, independently of the grant comparison under
 //! test.
 
-use millpond_base::access::{AUDIT_TENANT, Grant, Principal, Operation, Role, TenantLimits, Token, TokenHash};
+use millpond_base::access::{AUDIT_TENANT, Grant, Operation, Principal, Role, TenantLimits, Token, TokenHash};
 use millpond_base::id::{ClusterVersion, NodeId};
 use proptest::collection::{btree_set, vec};
 use proptest::option;
@@ -14,7 +14,7 @@ use proptest::test_runner::RngSeed;
 use serde_json::{from_value, json};
 
 use super::{apply, placed_cluster};
-use crate::{CommandOutcome, ClusterState, ClusterCommand};
+use crate::{ClusterCommand, ClusterState, CommandOutcome};
 
 const TENANTS: [&str; 3] = ["a", "b", AUDIT_TENANT];
 /// No grant names this tenant.
@@ -126,7 +126,10 @@ fn check(principal: &Principal, before: &ClusterState, after: &ClusterState) -> 
     }
     if (ClusterState { access: before.access.clone(), applied: before.applied, ..after.clone() }) != *before {
         let is_unrestricted = principal.grant.tenants.is_empty() && principal.grant.matchers.is_empty();
-        prop_assert!(is_unrestricted && held.contains(&Capability::Has(Role::Operate)), "the principal changed the cluster");
+        prop_assert!(
+            is_unrestricted && held.contains(&Capability::Has(Role::Operate)),
+            "the principal changed the cluster"
+        );
     }
     Ok(())
 }

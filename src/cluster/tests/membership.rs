@@ -32,7 +32,12 @@ fn finish_move(cluster: &mut ClusterState, id: MoveId) {
 }
 
 fn add(node: u64) -> ClusterCommand {
-    ClusterCommand::AddNode { node: NodeId(node), store: data_dir_id(node), address: address(node), zone: "b".to_owned() }
+    ClusterCommand::AddNode {
+        node: NodeId(node),
+        store: data_dir_id(node),
+        address: address(node),
+        zone: "b".to_owned(),
+    }
 }
 
 fn replace(node: u64, data_dir: u128) -> ClusterCommand {
@@ -120,7 +125,10 @@ fn a_replica_moves_from_one_node_to_another() {
         "the placement must not change until the move ends"
     );
     assert_eq!(cluster.replica_locations(ShardId(0)).len(), 4, "the joining replica must already have a location");
-    assert_eq!(cluster.assignments(NodeId(4), data_dir_id(4))[&ShardId(0)], ReplicaAssignment::Joining(joining.replica));
+    assert_eq!(
+        cluster.assignments(NodeId(4), data_dir_id(4))[&ShardId(0)],
+        ReplicaAssignment::Joining(joining.replica)
+    );
     assert_eq!(cluster.assignments(NodeId(1), data_dir_id(1))[&ShardId(0)], ReplicaAssignment::Leaving(gone.replica));
     let wanted = cluster.desired_members(ShardId(0)).unwrap();
     assert!(wanted.voters.contains(&joining.replica) && !wanted.voters.contains(&gone.replica));
@@ -141,7 +149,10 @@ fn a_cancelled_move_only_consumes_ids() {
     let mut cluster = placed_cluster(4, 3);
     let before = cluster.clone();
     let first = begun(&mut cluster, 0, Some(4), Some(1));
-    assert_eq!(apply(&mut cluster, &ClusterCommand::CancelMove { id: first.id }), CommandOutcome::Cancelled { cancelled: first });
+    assert_eq!(
+        apply(&mut cluster, &ClusterCommand::CancelMove { id: first.id }),
+        CommandOutcome::Cancelled { cancelled: first }
+    );
     assert_eq!((cluster.shards(), cluster.moves()), (before.shards(), before.moves()));
     let second = begun(&mut cluster, 0, Some(4), Some(1));
     assert!(second.id > first.id && second.add.unwrap().replica > first.add.unwrap().replica);
@@ -165,7 +176,9 @@ fn an_extended_removal_permanently_removes_both_replicas() {
         "that replica is already being removed"
     );
     assert_eq!(expect_rejected(&mut cluster, &widen(4)), CommandError::NoReplica { shard, node: NodeId(4) });
-    let CommandOutcome::RemovalExtended { widened } = apply(&mut cluster, &widen(3)) else { panic!("the command was rejected") };
+    let CommandOutcome::RemovalExtended { widened } = apply(&mut cluster, &widen(3)) else {
+        panic!("the command was rejected")
+    };
     let leaving: Vec<NodeId> = widened.leaving().map(|location| location.node).collect();
     assert_eq!(leaving, [NodeId(2), NodeId(3)]);
     assert_eq!(apply(&mut cluster, &widen(3)), CommandOutcome::Nothing, "a duplicate command must be a no-op");
@@ -174,11 +187,17 @@ fn an_extended_removal_permanently_removes_both_replicas() {
         CommandError::CannotExtendRemoval { id },
         "a removal can be extended only once"
     );
-    assert_eq!(expect_rejected(&mut cluster, &ClusterCommand::CancelMove { id }), CommandError::AlreadyConfirmed { id });
+    assert_eq!(
+        expect_rejected(&mut cluster, &ClusterCommand::CancelMove { id }),
+        CommandError::AlreadyConfirmed { id }
+    );
     let remove = ClusterCommand::RemoveNode { node: NodeId(3) };
     assert_eq!(expect_rejected(&mut cluster, &remove), CommandError::InMove { node: NodeId(3), shard, id });
     for location in widened.leaving() {
-        assert_eq!(cluster.assignments(location.node, data_dir_id(location.node.0))[&shard], ReplicaAssignment::Leaving(location.replica));
+        assert_eq!(
+            cluster.assignments(location.node, data_dir_id(location.node.0))[&shard],
+            ReplicaAssignment::Leaving(location.replica)
+        );
     }
     assert_eq!(cluster.shards_without_leaving().placement(shard).unwrap().replicas.len(), 1);
     finish_move(&mut cluster, id);
@@ -204,7 +223,10 @@ fn an_extended_removal_keeps_one_voter_and_removed_metadata_voters_become_observ
     finish_move(&mut cluster, id);
     assert_eq!(cluster.metadata().replicas.len(), 3);
     for node in [1, 2] {
-        assert_eq!(cluster.assignments(NodeId(node), data_dir_id(node))[&METADATA], ReplicaAssignment::Observer(ReplicaId(node)));
+        assert_eq!(
+            cluster.assignments(NodeId(node), data_dir_id(node))[&METADATA],
+            ReplicaAssignment::Observer(ReplicaId(node))
+        );
     }
     let Move { id, .. } = begun(&mut cluster, u32::MAX, None, Some(3));
     finish_move(&mut cluster, id);
@@ -241,7 +263,10 @@ fn invalid_moves_are_rejected() {
     assert_eq!(expect_rejected(&mut cluster, &second), CommandError::MoveInProgress { shard, id: active_move.id });
     let mut formed = ClusterState::default();
     apply(&mut formed, &form(3));
-    assert_eq!(expect_rejected(&mut formed, &begin(&ClusterState::default(), 0, Some(1), None)), CommandError::NotPlaced);
+    assert_eq!(
+        expect_rejected(&mut formed, &begin(&ClusterState::default(), 0, Some(1), None)),
+        CommandError::NotPlaced
+    );
 }
 
 #[test]
@@ -353,7 +378,8 @@ fn a_node_is_drained_and_removed_and_its_id_is_never_reused() {
     assert_eq!(apply(&mut cluster, &remove), CommandOutcome::NodeChanged { node, state });
     assert_eq!(cluster.assignments(node, data_dir_id(4)), BTreeMap::new());
     assert!(
-        !cluster.membership().unwrap().nodes.contains_key(&node) && cluster.desired_members(METADATA).unwrap().learners.is_empty()
+        !cluster.membership().unwrap().nodes.contains_key(&node)
+            && cluster.desired_members(METADATA).unwrap().learners.is_empty()
     );
     assert_eq!(apply(&mut cluster, &remove), CommandOutcome::Nothing);
     for command in [drain, ClusterCommand::UndrainNode { node }, replace(4, 7)] {
@@ -369,23 +395,37 @@ fn replacing_a_data_directory_loses_its_replicas_and_allows_new_ones_on_the_same
     let mut cluster = default_placed_cluster();
     let node = NodeId(3);
     let before = cluster.clone();
-    let old: BTreeSet<ReplicaId> = cluster.assignments(node, data_dir_id(3)).into_values().map(ReplicaAssignment::replica).collect();
+    let old: BTreeSet<ReplicaId> =
+        cluster.assignments(node, data_dir_id(3)).into_values().map(ReplicaAssignment::replica).collect();
     assert_eq!(old.len(), 5, "four shards and the metadata group");
     assert_eq!(apply(&mut cluster, &replace(3, 777)), CommandOutcome::DataDirReplaced { node, lost: 5 });
     assert_eq!(cluster.lost(), &old);
     assert!(cluster.shards().epoch > before.shards().epoch, "earlier plans must be invalidated");
     assert_eq!(apply(&mut cluster, &replace(3, 777)), CommandOutcome::Nothing, "a duplicate command must be a no-op");
-    assert_eq!(cluster.assignments(node, data_dir_id(3)), BTreeMap::new(), "the old data directory must run no replicas");
+    assert_eq!(
+        cluster.assignments(node, data_dir_id(3)),
+        BTreeMap::new(),
+        "the old data directory must run no replicas"
+    );
     let observer = ReplicaAssignment::Observer(cluster.replica_ids().highest());
     assert_eq!(cluster.assignments(node, DataDirId(777)), BTreeMap::from([(METADATA, observer)]));
-    assert!(cluster.replica_locations(ShardId(0)).values().all(|home| *home != node), "a lost replica must have no location");
+    assert!(
+        cluster.replica_locations(ShardId(0)).values().all(|home| *home != node),
+        "a lost replica must have no location"
+    );
     for shard in [0, u32::MAX] {
         let active_move = begun(&mut cluster, shard, Some(3), Some(3));
         let (joining, gone) = (active_move.add.unwrap(), active_move.remove.unwrap());
         assert!(!old.contains(&joining.replica) && old.contains(&gone.replica));
-        assert_eq!(cluster.assignments(node, DataDirId(777))[&ShardId(shard)], ReplicaAssignment::Joining(joining.replica));
+        assert_eq!(
+            cluster.assignments(node, DataDirId(777))[&ShardId(shard)],
+            ReplicaAssignment::Joining(joining.replica)
+        );
         finish_move(&mut cluster, active_move.id);
-        assert_eq!(cluster.assignments(node, DataDirId(777))[&ShardId(shard)], ReplicaAssignment::Voter(joining.replica));
+        assert_eq!(
+            cluster.assignments(node, DataDirId(777))[&ShardId(shard)],
+            ReplicaAssignment::Voter(joining.replica)
+        );
         assert!(!cluster.lost().contains(&gone.replica), "a removed replica must leave the lost set");
     }
     assert_eq!(cluster.desired_members(METADATA).unwrap().learners, BTreeSet::new());
@@ -417,10 +457,16 @@ fn replacing_a_data_directory_also_loses_a_joining_replica() {
 fn the_replication_factor_is_one_three_or_five_and_at_most_the_node_count() {
     let mut cluster = default_placed_cluster();
     assert_eq!(cluster.replication_factor(), 3);
-    assert_eq!(apply(&mut cluster, &ClusterCommand::SetReplication { copies: 1 }), CommandOutcome::ReplicationSet { replication_factor: 1 });
+    assert_eq!(
+        apply(&mut cluster, &ClusterCommand::SetReplication { copies: 1 }),
+        CommandOutcome::ReplicationSet { replication_factor: 1 }
+    );
     assert_eq!(apply(&mut cluster, &ClusterCommand::SetReplication { copies: 1 }), CommandOutcome::Nothing);
     for replication_factor in [0, 2, 4, 7] {
-        assert_eq!(expect_rejected(&mut cluster, &ClusterCommand::SetReplication { copies: replication_factor }), CommandError::InvalidReplicationFactor { replication_factor });
+        assert_eq!(
+            expect_rejected(&mut cluster, &ClusterCommand::SetReplication { copies: replication_factor }),
+            CommandError::InvalidReplicationFactor { replication_factor }
+        );
     }
     let too_few = CommandError::TooFewNodes { replication_factor: 5, nodes: 3 };
     assert_eq!(expect_rejected(&mut cluster, &ClusterCommand::SetReplication { copies: 5 }), too_few);

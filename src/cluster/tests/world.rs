@@ -3,7 +3,7 @@
 //! must converge.
 
 use millpond_base::limits;
-use millpond_placement::{DesiredState, NodeView, ObservedState, ShardView, ProposedMove, plan_moves};
+use millpond_placement::{DesiredState, NodeView, ObservedState, ProposedMove, ShardView, plan_moves};
 use proptest::sample::Index as Pick;
 
 use super::*;
@@ -108,7 +108,8 @@ impl ClusterModel {
     /// Returns whether every group has a live majority, both now and after its move.
     fn all_groups_have_quorum(&self) -> bool {
         self.groups().iter().all(|placement| {
-            let after = self.cluster.moves().get(&placement.shard).map(|active_move| active_move.placement_after(placement));
+            let after =
+                self.cluster.moves().get(&placement.shard).map(|active_move| active_move.placement_after(placement));
             self.has_majority(placement) && after.is_none_or(|after| self.has_majority(&after))
         })
     }
@@ -293,12 +294,16 @@ impl ClusterModel {
                     self.full.insert(node);
                 }
             }
-            Step::Replication(replication_factor) => self.try_apply(&ClusterCommand::SetReplication { copies: replication_factor }),
+            Step::Replication(replication_factor) => {
+                self.try_apply(&ClusterCommand::SetReplication { copies: replication_factor })
+            }
             Step::Request(shard, add, remove) => {
                 let shard = self.groups()[shard.index(self.groups().len())].shard;
                 let (add, remove) = (Some(self.nth_node(&add)), Some(self.nth_node(&remove)));
                 let (why, expects) = (MoveReason::Requested, self.cluster.shards().epoch);
-                self.inject_fault(|world| world.try_apply(&ClusterCommand::BeginMove { shard, add, remove, why, expects }));
+                self.inject_fault(|world| {
+                    world.try_apply(&ClusterCommand::BeginMove { shard, add, remove, why, expects })
+                });
             }
             Step::Plan => {
                 for proposed in self.plan() {
@@ -328,8 +333,8 @@ impl ClusterModel {
         for placement in self.groups() {
             let shard = placement.shard;
             let members = cluster.members().iter();
-            let duties =
-                members.filter_map(|(node, member)| Some((*node, *cluster.assignments(*node, member.store).get(&shard)?)));
+            let duties = members
+                .filter_map(|(node, member)| Some((*node, *cluster.assignments(*node, member.store).get(&shard)?)));
             let runs: BTreeMap<_, _> = duties.map(|(node, duty)| (duty.replica(), node)).collect();
             let homes = cluster.replica_locations(shard);
             assert_eq!(runs, homes, "replica assignments must match replica locations");
@@ -440,7 +445,10 @@ fn a_new_node_takes_its_share_and_a_drained_node_ends_up_empty() {
     world.try_apply(&ClusterCommand::DrainNode { node });
     world.converge();
     assert_eq!(held(&world, 2), 0);
-    assert!(matches!(apply(&mut world.cluster, &ClusterCommand::RemoveNode { node }), CommandOutcome::NodeChanged { .. }));
+    assert!(matches!(
+        apply(&mut world.cluster, &ClusterCommand::RemoveNode { node }),
+        CommandOutcome::NodeChanged { .. }
+    ));
     assert_eq!(world.cluster.metadata().replicas.len(), 4);
 }
 
@@ -452,7 +460,10 @@ fn a_lost_node_is_replaced_only_after_the_grace_period() {
     assert!(world.plan().is_empty());
     world.now += GRACE_MS;
     let proposed_moves = world.plan();
-    assert!(!proposed_moves.is_empty() && proposed_moves.iter().all(|proposed| proposed.why == MoveReason::Rehome), "{proposed_moves:?}");
+    assert!(
+        !proposed_moves.is_empty() && proposed_moves.iter().all(|proposed| proposed.why == MoveReason::Rehome),
+        "{proposed_moves:?}"
+    );
     world.converge();
     let holds = |placement: &Placement| placement.replicas.contains_key(&NodeId(1));
     assert!(
@@ -471,7 +482,10 @@ fn a_dead_replica_is_kept_if_there_is_no_spare_node() {
     // Once wiped, the same node can take the new replica.
     world.try_apply(&ClusterCommand::ReplaceStore { node: NodeId(1), store: DataDirId(77) });
     let proposed_moves = world.plan();
-    assert!(proposed_moves.iter().any(|proposed| proposed.add == Some(NodeId(1)) && proposed.remove == Some(NodeId(1))), "{proposed_moves:?}");
+    assert!(
+        proposed_moves.iter().any(|proposed| proposed.add == Some(NodeId(1)) && proposed.remove == Some(NodeId(1))),
+        "{proposed_moves:?}"
+    );
     world.converge();
     assert!(world.cluster.lost().is_empty() && world.cluster.metadata().replicas.len() == 3);
 }

@@ -40,8 +40,8 @@
 //! `run` and `pass` omit messages and writes from the output. An entry is printed as `index@term payload`, with `-` for an empty payload. A
 //! membership change is printed as `index@term {voters, from outgoing, learners ..}`.
 
-mod show;
 mod runner;
+mod show;
 mod tests;
 
 use self::runner::ScriptRunner;

@@ -8,7 +8,7 @@ use raft::StateRole;
 use raft::eraftpb;
 
 use super::super::changes;
-use super::super::{MembershipChange, CommittedEntry, Effect, ProposalError};
+use super::super::{CommittedEntry, Effect, MembershipChange, ProposalError};
 use super::Replica;
 use crate::entry::Members;
 use crate::id::Index;

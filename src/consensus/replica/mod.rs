@@ -13,9 +13,9 @@
 
 mod members;
 mod offers;
-mod tie_break;
 mod start;
 mod status;
+mod tie_break;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -27,10 +27,10 @@ use raft::{GetEntriesContext, RaftState, RawNode, StateRole};
 use self::start::{SplitMix64, check_recovered, raft_config};
 use super::changes;
 use super::guard::MessageValidator;
+use super::message::{MessageKind, RaftMessage, entry_from_raft};
 use super::raft_log::RaftLogStorage;
-use super::message::{RaftMessage, MessageKind, entry_from_raft};
 use super::reads::ReadQueue;
-use super::{CommittedEntry, ConsensusError, Effect, Event, ReadIndexError, ProposalError, Role};
+use super::{CommittedEntry, ConsensusError, Effect, Event, ProposalError, ReadIndexError, Role};
 use crate::entry::{Entry, EntryKind, HardState, Members, Position, RecoveredRaftLog};
 use crate::id::{Index, ReplicaId, ShardId, Term};
 use crate::limits;
@@ -114,7 +114,8 @@ impl Replica {
         members.check().map_err(|why| ConsensusError::InvalidOptions { shard, why })?;
         let (hard_state, written) = check_recovered(shard, &recovered, applied)?;
         let conf = changes::conf_state(&members);
-        let mut log = RaftLogStorage::new(RaftState::new(hard_state, conf.clone()), recovered.trimmed, recovered.entries);
+        let mut log =
+            RaftLogStorage::new(RaftState::new(hard_state, conf.clone()), recovered.trimmed, recovered.entries);
         let term = log.term_at(applied).expect("the recovered log was validated");
         log.set_snapshot(Position { index: applied, term }, conf);
         let config = raft_config(id, applied, knobs);
@@ -433,7 +434,10 @@ impl Replica {
                 effects.push(Effect::Abandoned { ticket: proposal.ticket });
             }
             for ticket in self.reads.abort_all() {
-                effects.push(Effect::ReadFailed { ticket, why: ReadIndexError::NotLeader { leader: self.other_leader() } });
+                effects.push(Effect::ReadFailed {
+                    ticket,
+                    why: ReadIndexError::NotLeader { leader: self.other_leader() },
+                });
             }
         }
     }
@@ -531,7 +535,8 @@ impl Replica {
         for entry in &committed {
             let Entry { index, term, kind, payload } = entry_from_raft(entry);
             let proposal = self.proposals.remove(&index).filter(|proposal| proposal.term == term);
-            let committed = CommittedEntry { index, term, kind, payload, ticket: proposal.map(|proposal| proposal.ticket) };
+            let committed =
+                CommittedEntry { index, term, kind, payload, ticket: proposal.map(|proposal| proposal.ticket) };
             if kind == EntryKind::JointConfiguration {
                 if !entries.is_empty() {
                     effects.push(Effect::Apply { entries: std::mem::take(&mut entries) });
@@ -548,7 +553,12 @@ impl Replica {
             self.fetches_begun += 1;
             let number = self.fetches_begun;
             self.fetches.insert(number, PendingFetch { from: request.from, context: request.context, ticks: 0 });
-            effects.push(Effect::Fetch { number, from: request.from, through: request.through, bytes_max: request.bytes_max });
+            effects.push(Effect::Fetch {
+                number,
+                from: request.from,
+                through: request.through,
+                bytes_max: request.bytes_max,
+            });
         }
     }
 }

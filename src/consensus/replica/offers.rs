@@ -9,7 +9,7 @@ use bytes::Bytes;
 use raft::{ProgressState, SnapshotStatus};
 
 use super::super::changes;
-use super::super::message::{RaftMessage, MessageKind};
+use super::super::message::{MessageKind, RaftMessage};
 use super::super::{ConsensusError, Effect, Role};
 use super::Replica;
 use crate::entry::{HardState, Members, Position};
@@ -40,14 +40,19 @@ impl Replica {
     }
 
     /// Handles a validated snapshot offer.
-    pub(super) fn receive_offer(&mut self, offer: RaftMessage, effects: &mut Vec<Effect>) -> Result<(), ConsensusError> {
+    pub(super) fn receive_offer(
+        &mut self,
+        offer: RaftMessage,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), ConsensusError> {
         if offer.term < self.term() {
             return Ok(());
         }
         let (from, term, position) = (offer.from, offer.term, Position { index: offer.index, term: offer.log_term });
         let members = Members::decode(&offer.context).expect("the offer's membership was validated");
         let needed = !self.has_position(position);
-        let substitute = RaftMessage { log_term: Term(0), index: Index(0), commit: Index(0), context: Bytes::new(), ..offer };
+        let substitute =
+            RaftMessage { log_term: Term(0), index: Index(0), commit: Index(0), context: Bytes::new(), ..offer };
         self.step_raft(if needed {
             RaftMessage { kind: MessageKind::Heartbeat, ..substitute }
         } else if position.index <= self.committed() {

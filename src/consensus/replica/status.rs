@@ -158,7 +158,8 @@ impl Replica {
                 learner: self.members.learners.contains(&id),
                 matched: Index(progress.matched),
                 next: Index(progress.next_idx),
-                active: progress.recent_active || self.recently_active.0 == self.term() && self.recently_active.1.contains(&id),
+                active: progress.recent_active
+                    || self.recently_active.0 == self.term() && self.recently_active.1.contains(&id),
                 state,
             }
         };

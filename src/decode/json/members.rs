@@ -6,7 +6,7 @@ use millpond_base::record::Text;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::{JsonText, JsonTextSeed, Document, text_in_body};
+use super::{Document, JsonText, JsonTextSeed, text_in_body};
 
 /// Very common member names. A static string is cheaper than a reference-counted slice of the body.
 const COMMON_NAMES: [&str; 14] = [
@@ -108,7 +108,9 @@ impl<'b> MemberParser<'b> {
         let value = match self.plain() {
             Some(text) => Some(JsonText::string(text_in_body(self.body, text))),
             None if self.rest.starts_with('"') => Some(JsonText::string(self.escaped()?)),
-            None => JsonTextSeed { body: self.body, depth: 1 }.of::<serde_json::Error>(self.parsed::<&RawValue>()?).ok()?,
+            None => {
+                JsonTextSeed { body: self.body, depth: 1 }.of::<serde_json::Error>(self.parsed::<&RawValue>()?).ok()?
+            }
         };
         document.push(name, value);
         Some(())

@@ -8,12 +8,12 @@ use millpond_base::limits::{
     DOCUMENT_MEMBERS_MAX, LABEL_NAME_BYTES_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX,
 };
 use millpond_base::record::Text;
-use millpond_base::time::{TimeContext, ParsedTime};
+use millpond_base::time::{ParsedTime, TimeContext};
 
 use super::time::{any_time_of_value, time_of_value};
 use super::{Pairs, RawRecord};
 use crate::encoding;
-use crate::json::{JsonText, Document};
+use crate::json::{Document, JsonText};
 
 /// The limits on the number and size of a document's fields. They leave space for fields added by the protocol and by normalization.
 const FIELDS_MAX: usize = METADATA_FIELDS_MAX - 8;
@@ -88,7 +88,9 @@ impl DocumentLayout {
                     }
                 }
                 // A member named like a message is used whatever its type. An empty one is used only if there is no other.
-                MemberRole::Text(rank) if (rank == 0 || value.is_string) && (value.text.is_empty(), rank) < text_rank => {
+                MemberRole::Text(rank)
+                    if (rank == 0 || value.is_string) && (value.text.is_empty(), rank) < text_rank =>
+                {
                     (layout.text_at, text_rank) = (Some(at), (value.text.is_empty(), rank));
                 }
                 MemberRole::Time(_) | MemberRole::Text(_) | MemberRole::Other => {}
@@ -102,7 +104,8 @@ impl DocumentLayout {
     /// Falls back to an explicit timestamp, even an implausible one.
     fn or_explicit_time(self, document: &Document, time_context: &TimeContext) -> Self {
         let explicit = |(at, (name, value)): (usize, &(Text, JsonText))| {
-            let is_explicit = matches!(role(name.as_bytes()), MemberRole::Time(..VAGUE_TIME)) && name.as_bytes() != b"time";
+            let is_explicit =
+                matches!(role(name.as_bytes()), MemberRole::Time(..VAGUE_TIME)) && name.as_bytes() != b"time";
             let nanos = is_explicit.then(|| any_time_of_value(value.text.as_str(), time_context).nanos())??;
             Some(Self { time: ParsedTime::At(nanos), time_at: Some(at), ..self })
         };
@@ -137,7 +140,8 @@ impl RawRecord {
     /// a field.
     pub(crate) fn of_document(document: Document, time: Option<i64>, time_context: &TimeContext) -> Self {
         let layout = DocumentLayout::of(&document, time_context);
-        let layout = time.map_or(layout, |nanos| DocumentLayout { time: ParsedTime::At(nanos), time_at: None, ..layout });
+        let layout =
+            time.map_or(layout, |nanos| DocumentLayout { time: ParsedTime::At(nanos), time_at: None, ..layout });
         Self::of_layout(document, layout, None)
     }
 
@@ -149,7 +153,12 @@ impl RawRecord {
 
     /// Converts a document sent to `/api/v1/records`. That API guarantees to keep explicit timestamps, store nested objects as JSON fields,
     /// and reject records with too many fields. Flattened members are therefore only added as extra fields, and only if they fit.
-    pub(crate) fn of_explicit(document: Document, layout: DocumentLayout, source: &Bytes, time_context: &TimeContext) -> Self {
+    pub(crate) fn of_explicit(
+        document: Document,
+        layout: DocumentLayout,
+        source: &Bytes,
+        time_context: &TimeContext,
+    ) -> Self {
         let layout @ DocumentLayout { text_at, time_at, time } = layout.or_explicit_time(&document, time_context);
         if text_at.is_none() {
             return Self::of_layout(document, layout, Some(source));

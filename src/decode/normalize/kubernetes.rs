@@ -6,7 +6,7 @@
 
 use millpond_base::record::Text;
 
-use super::{RawRecord, is_valid_label_value, is_named};
+use super::{RawRecord, is_named, is_valid_label_value};
 
 // In order: Fluent Bit and Fluentd, Vector, Filebeat, OpenTelemetry, Datadog.
 const NAMESPACE: [&str; 5] = [
@@ -63,8 +63,10 @@ impl PodMetadata {
     pub(super) fn of_fields(record: &RawRecord) -> Option<Self> {
         // Applications can log these names too, so precedence matters: resource labels first, then the names in list order. Among equal
         // names the last wins, because agents append their metadata after the application's.
-        let candidates: Vec<_> =
-            record.members().filter(|(name, value)| name.as_bytes().starts_with(b"k") && is_valid_label_value(value)).collect();
+        let candidates: Vec<_> = record
+            .members()
+            .filter(|(name, value)| name.as_bytes().starts_with(b"k") && is_valid_label_value(value))
+            .collect();
         let find = |known: &[&str]| {
             let of_label = record.labels.iter().find(|(name, _)| known.iter().any(|known| is_named(name, known)));
             let of_field =

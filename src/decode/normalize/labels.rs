@@ -76,7 +76,8 @@ impl LabelHints {
                 hints.service_rank = Some(rank);
             }
         }
-        hints.may_have_pod_metadata |= record.labels.iter().any(|(name, _)| kubernetes::may_describe_pod(name.as_bytes()));
+        hints.may_have_pod_metadata |=
+            record.labels.iter().any(|(name, _)| kubernetes::may_describe_pod(name.as_bytes()));
         hints
     }
 }

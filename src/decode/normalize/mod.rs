@@ -37,7 +37,7 @@ pub(crate) use self::time::{in_likely_unit, time_of_value};
 use millpond_base::label::label_name;
 use millpond_base::limits::{LABEL_VALUE_BYTES_MAX, LABELS_MAX};
 use millpond_base::record::{Record, Text};
-use millpond_base::time::{DateOrder, TimeContext, ParsedTime};
+use millpond_base::time::{DateOrder, ParsedTime, TimeContext};
 
 /// A list of names and values.
 pub type Pairs = Vec<(Text, Text)>;

@@ -9,7 +9,7 @@ use millpond_base::limits::{
 use millpond_base::record::Text;
 
 use super::level::DETECTED_LEVEL;
-use crate::json::{JsonText, JsonBuilder};
+use crate::json::{JsonBuilder, JsonText};
 
 /// The field that lists what was truncated: `line` and field names.
 pub const TRUNCATED: Text = Text::from_static("truncated");

@@ -47,7 +47,10 @@ fn a_timestamp_in_too_large_a_unit_is_corrected_if_that_makes_it_recent() {
 
 #[test]
 fn arrival_time_mode_keeps_the_original_timestamp_as_a_field() {
-    let record = normalized_by(SourceOptions { arrival_time: true, ..SourceOptions::default() }, r#"{"msg":"x","ts":1500000000}"#);
+    let record = normalized_by(
+        SourceOptions { arrival_time: true, ..SourceOptions::default() },
+        r#"{"msg":"x","ts":1500000000}"#,
+    );
     assert_eq!(
         (record.time, format_pairs(&record.fields).as_str()),
         (ParsedTime::At(NOW), "original_timestamp=2017-07-14T02:40:00Z")
@@ -73,12 +76,19 @@ fn host_string_or_object_becomes_a_label_unless_it_is_generated() {
 fn service_defaults_to_the_container_name_for_a_pod() {
     let pod = r#""kubernetes":{"namespace_name":"prod","pod_name":"shop-1","container_name":"web"}"#;
     let record = normalized(&format!(r#"{{"msg":"x","pod":"other",{pod}}}"#));
-    assert_eq!((record.service, format_pairs(&record.labels).as_str()), (Some("web".into()), "namespace=prod container=web"));
-    assert!(format_pairs(&record.fields).starts_with("pod_extracted=other") && format_pairs(&record.fields).ends_with(" pod=shop-1"));
+    assert_eq!(
+        (record.service, format_pairs(&record.labels).as_str()),
+        (Some("web".into()), "namespace=prod container=web")
+    );
+    assert!(
+        format_pairs(&record.fields).starts_with("pod_extracted=other")
+            && format_pairs(&record.fields).ends_with(" pod=shop-1")
+    );
     assert_eq!(normalized(&format!(r#"{{"msg":"x","app":"shop",{pod}}}"#)).service, Some("shop".into()));
     for own in ["k8s.namespace.name", "kubernetes_namespace_name", "kubernetes.namespace"] {
         assert!(
-            format_pairs(&normalized(&format!(r#"{{"msg":"x","{own}":"own",{pod}}}"#)).labels).starts_with("namespace=prod"),
+            format_pairs(&normalized(&format!(r#"{{"msg":"x","{own}":"own",{pod}}}"#)).labels)
+                .starts_with("namespace=prod"),
             "{own}"
         );
     }

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use millpond_base::time::{TimeContext, ParsedTime, to_nanos, to_rfc3339};
+use millpond_base::time::{ParsedTime, TimeContext, to_nanos, to_rfc3339};
 
 use super::{Normalizer, ORIGINAL_TIMESTAMP, RawRecord};
 
@@ -42,7 +42,9 @@ pub(super) fn any_time_of_value(value: &str, time_context: &TimeContext) -> Pars
     let scientific = || time_context.parse_unambiguous(&value.parse::<f64>().ok()?.to_string());
     match time_context.parse(value) {
         ParsedTime::Invalid => wrapped().or_else(scientific).map_or(ParsedTime::Invalid, ParsedTime::At),
-        time @ (ParsedTime::Absent | ParsedTime::At(_) | ParsedTime::Ordered(..) | ParsedTime::Ambiguous { .. }) => time,
+        time @ (ParsedTime::Absent | ParsedTime::At(_) | ParsedTime::Ordered(..) | ParsedTime::Ambiguous { .. }) => {
+            time
+        }
     }
 }
 
@@ -70,7 +72,8 @@ impl Normalizer {
         if self.source.is_explicit || !self.source.arrival_time && !is_unset(nanos) {
             return;
         }
-        record.time = if self.source.arrival_time { ParsedTime::At(self.time_context.now) } else { ParsedTime::Invalid };
+        record.time =
+            if self.source.arrival_time { ParsedTime::At(self.time_context.now) } else { ParsedTime::Invalid };
         record.fields.push((ORIGINAL_TIMESTAMP, to_rfc3339(nanos).to_string().into()));
     }
 }

@@ -14,7 +14,7 @@ use millpond_base::limits::{
 };
 
 use super::forward::{ForwardMode, ForwardOptions};
-use super::msgpack::{MsgpackCursor, TOKEN_HEADER_BYTES_MAX, MsgpackToken, token_header};
+use super::msgpack::{MsgpackCursor, MsgpackToken, TOKEN_HEADER_BYTES_MAX, token_header};
 use super::{ContentEncoding, ProtocolError, decompress};
 
 /// Longer strings are truncated to this length. It still exceeds the line limit, so the decoder marks the record as truncated.
@@ -205,7 +205,8 @@ impl FluentChunk {
             self.buffer.drain(..self.at);
             self.at = 0;
             let read = self.entries.by_ref().take(STREAM_BUSY_READ_BYTES as u64).read_to_end(&mut self.buffer);
-            self.decompressed_bytes += read.map_err(|error: io::Error| damaged(format!("cannot read the entries: {error}")))?;
+            self.decompressed_bytes +=
+                read.map_err(|error: io::Error| damaged(format!("cannot read the entries: {error}")))?;
             if self.decompressed_bytes > CHUNK_BYTES_MAX {
                 return Err(TOO_LARGE);
             }
@@ -222,7 +223,7 @@ mod tests {
 
     use super::*;
     use crate::normalize::TRUNCATED;
-    use crate::protocol::{TimestampBounds, BodyKind, DecodeOptions, decode};
+    use crate::protocol::{BodyKind, DecodeOptions, TimestampBounds, decode};
     use millpond_base::record::Record;
 
     fn entry(text: &str) -> Vec<u8> {

@@ -6,11 +6,14 @@
 use millpond_base::label::Labels;
 use millpond_base::limits::REQUEST_EXPANDED_BYTES_MAX;
 use millpond_base::record::{Record, StreamRecords};
-use millpond_base::time::{TimeContext, ParsedTime};
+use millpond_base::time::{ParsedTime, TimeContext};
 
-use super::validate::{RecordValidator, MetadataBuilder, SentTimestamp};
 use super::streams::StreamGrouper;
-use super::{TimestampBounds, BodyPosition, DecodedRequest, KeyedRecord, DecodeOptions, ProtocolError, RecordRejection, RejectionReason};
+use super::validate::{MetadataBuilder, RecordValidator, SentTimestamp};
+use super::{
+    BodyPosition, DecodeOptions, DecodedRequest, KeyedRecord, ProtocolError, RecordRejection, RejectionReason,
+    TimestampBounds,
+};
 use crate::normalize::{Normalizer, RawRecord, Repair, SourceOptions, fit};
 
 /// Collects the records of one body.

@@ -11,8 +11,8 @@ use millpond_base::limits::METADATA_FIELDS_MAX;
 use millpond_base::record::Text;
 
 use super::ProtocolError;
-use super::document::each_document;
 use super::collector::RecordCollector;
+use super::document::each_document;
 use crate::json::Document;
 use crate::json::text_in_body;
 use crate::normalize::{Level, RawRecord};
@@ -22,8 +22,11 @@ fn add_tags(raw_record: &mut RawRecord, tags: &Text) {
     for tag in tags.as_str().splitn(METADATA_FIELDS_MAX, ',').map(str::trim).filter(|tag| !tag.is_empty()) {
         let is_new =
             |name: &str| !name.is_empty() && raw_record.fields.iter().all(|(has, _)| has.as_bytes() != name.as_bytes());
-        match tag.split_once(':').filter(|(name, _)| raw_record.fields.len() + 2 < METADATA_FIELDS_MAX && is_new(name)) {
-            Some((name, value)) => raw_record.fields.push((text_in_body(tags.buffer(), name), text_in_body(tags.buffer(), value))),
+        match tag.split_once(':').filter(|(name, _)| raw_record.fields.len() + 2 < METADATA_FIELDS_MAX && is_new(name))
+        {
+            Some((name, value)) => {
+                raw_record.fields.push((text_in_body(tags.buffer(), name), text_in_body(tags.buffer(), value)))
+            }
             None => left.push(tag),
         }
     }
@@ -34,8 +37,10 @@ fn raw_record(mut log: Document, collector: &RecordCollector<'_>) -> RawRecord {
     let status = log.0.iter().find(|(name, value)| name.as_bytes() == b"status" && value.is_string);
     let level = status.and_then(|(_, status)| Level::of_word(status.text.as_bytes()));
     let reserved = ["service", "hostname", "ddsource", "ddtags"];
-    let [service, host, source, tags] = reserved.map(|name| log.take_text(name).or_else(|| collector.options.get(name)));
-    let mut raw_record = RawRecord { level, service: source.clone(), ..RawRecord::of_document(log, None, collector.time_context()) };
+    let [service, host, source, tags] =
+        reserved.map(|name| log.take_text(name).or_else(|| collector.options.get(name)));
+    let mut raw_record =
+        RawRecord { level, service: source.clone(), ..RawRecord::of_document(log, None, collector.time_context()) };
     raw_record.label("service_name", service);
     raw_record.label("host", host);
     raw_record.field("ddsource", source);

@@ -50,10 +50,17 @@ pub type ReserveMemory<'a> = &'a mut dyn FnMut(usize) -> bool;
 ///
 /// # Errors
 /// If the body is corrupt, exceeds the decompressed size limit, or needs more memory than `reserve_memory` grants.
-pub fn decompress_body(kind: BodyKind, encoding: ContentEncoding, body: Bytes, reserve_memory: ReserveMemory<'_>) -> Result<Bytes, ProtocolError> {
+pub fn decompress_body(
+    kind: BodyKind,
+    encoding: ContentEncoding,
+    body: Bytes,
+    reserve_memory: ReserveMemory<'_>,
+) -> Result<Bytes, ProtocolError> {
     let (encoding, body) = if kind == BodyKind::OtlpGrpc { grpc(encoding, &body)? } else { (encoding, body) };
     let body = match encoding {
-        ContentEncoding::Identity | ContentEncoding::Snappy if body.len() > REQUEST_DECOMPRESSED_BYTES_MAX => return Err(TOO_LARGE),
+        ContentEncoding::Identity | ContentEncoding::Snappy if body.len() > REQUEST_DECOMPRESSED_BYTES_MAX => {
+            return Err(TOO_LARGE);
+        }
         ContentEncoding::Identity => body,
         ContentEncoding::Gzip => read_bounded(MultiGzDecoder::new(&*body), "gzip", reserve_memory)?,
         ContentEncoding::Deflate => deflate(&body, reserve_memory)?,
@@ -87,7 +94,8 @@ fn damaged(encoding: &'static str, what: impl ToString) -> ProtocolError {
 /// Grows the output buffer after reserving the memory.
 fn reserve(decompressed: &mut Vec<u8>, reserve_memory: ReserveMemory<'_>) -> Result<(), ProtocolError> {
     // Double the size each time, to limit copying.
-    let more = decompressed.len().max(DECOMPRESS_CHUNK_BYTES).min(REQUEST_DECOMPRESSED_BYTES_MAX + 1 - decompressed.len());
+    let more =
+        decompressed.len().max(DECOMPRESS_CHUNK_BYTES).min(REQUEST_DECOMPRESSED_BYTES_MAX + 1 - decompressed.len());
     if !reserve_memory(more) {
         return Err(ProtocolError::OutOfMemory);
     }
@@ -111,7 +119,10 @@ fn zstd_decoder<R: BufRead>(from: R) -> Result<zstd::stream::read::Decoder<'stat
 }
 
 /// Returns a streaming decompressor. The caller must limit how much it reads.
-pub(super) fn stream(encoding: ContentEncoding, from: Box<dyn Read + Send>) -> Result<Box<dyn Read + Send>, ProtocolError> {
+pub(super) fn stream(
+    encoding: ContentEncoding,
+    from: Box<dyn Read + Send>,
+) -> Result<Box<dyn Read + Send>, ProtocolError> {
     let mut from = BufReader::with_capacity(DECOMPRESS_CHUNK_BYTES, from);
     Ok(match encoding {
         // Only Fluent chunks use this, and that protocol does not support snappy.
@@ -123,12 +134,17 @@ pub(super) fn stream(encoding: ContentEncoding, from: Box<dyn Read + Send>) -> R
     })
 }
 
-fn read_bounded(mut reader: impl Read, encoding: &'static str, reserve_memory: ReserveMemory<'_>) -> Result<Bytes, ProtocolError> {
+fn read_bounded(
+    mut reader: impl Read,
+    encoding: &'static str,
+    reserve_memory: ReserveMemory<'_>,
+) -> Result<Bytes, ProtocolError> {
     let mut decompressed = Vec::new();
     loop {
         reserve(&mut decompressed, reserve_memory)?;
         let free = (decompressed.capacity() - decompressed.len()) as u64;
-        let read = reader.by_ref().take(free).read_to_end(&mut decompressed).map_err(|error| damaged(encoding, error))?;
+        let read =
+            reader.by_ref().take(free).read_to_end(&mut decompressed).map_err(|error| damaged(encoding, error))?;
         if decompressed.len() > REQUEST_DECOMPRESSED_BYTES_MAX {
             return Err(TOO_LARGE);
         }
@@ -161,7 +177,9 @@ fn deflate(body: &[u8], reserve_memory: ReserveMemory<'_>) -> Result<Bytes, Prot
         match status.map_err(|error| damaged("deflate", error))? {
             Status::StreamEnd if stream.total_in() == body.len() as u64 => return Ok(decompressed.into()),
             Status::StreamEnd => return Err(damaged("deflate", "trailing data after the end of the stream")),
-            Status::Ok | Status::BufError if decompressed.len() == decompressed.capacity() => reserve(&mut decompressed, reserve_memory)?,
+            Status::Ok | Status::BufError if decompressed.len() == decompressed.capacity() => {
+                reserve(&mut decompressed, reserve_memory)?
+            }
             Status::Ok | Status::BufError if before == (stream.total_in(), stream.total_out()) => {
                 return Err(damaged("deflate", "the stream is truncated"));
             }
@@ -193,7 +211,11 @@ fn snappy_stream(body: &[u8], reserve_memory: ReserveMemory<'_>) -> Result<Bytes
 /// Decompresses a Loki protobuf push with `Content-Encoding: snappy`. The header usually describes the push's own compression, but a
 /// generic HTTP client compresses the body a second time.
 fn snappy_push(body: &[u8], reserve_memory: ReserveMemory<'_>) -> Result<Bytes, ProtocolError> {
-    let inner = if body.starts_with(SNAPPY_STREAM_START) { snappy_stream(body, reserve_memory) } else { snappy(body, reserve_memory) }?;
+    let inner = if body.starts_with(SNAPPY_STREAM_START) {
+        snappy_stream(body, reserve_memory)
+    } else {
+        snappy(body, reserve_memory)
+    }?;
     if inner.first() == Some(&PUSH_STREAMS_TAG) { Ok(inner) } else { snappy_or_plain(inner, reserve_memory) }
 }
 
@@ -240,7 +262,8 @@ mod tests {
         decompress_body(kind, encoding, body, &mut |_| true)
     }
 
-    const ENCODINGS: [ContentEncoding; 4] = [ContentEncoding::Identity, ContentEncoding::Gzip, ContentEncoding::Deflate, ContentEncoding::Zstd];
+    const ENCODINGS: [ContentEncoding; 4] =
+        [ContentEncoding::Identity, ContentEncoding::Gzip, ContentEncoding::Deflate, ContentEncoding::Zstd];
 
     fn compress(encoding: ContentEncoding, body: &[u8]) -> Bytes {
         match encoding {
@@ -333,14 +356,18 @@ mod tests {
             declares_too_much.as_bytes(),
         ];
         for body in bodies {
-            assert!(decompress_unlimited(BodyKind::Records, ContentEncoding::Snappy, Bytes::copy_from_slice(body)).unwrap() == body);
+            assert!(
+                decompress_unlimited(BodyKind::Records, ContentEncoding::Snappy, Bytes::copy_from_slice(body)).unwrap()
+                    == body
+            );
         }
     }
 
     #[test]
     fn truncated_snappy_stream_is_rejected() {
         let whole = framed(b"one line\nand another\n");
-        let refused = decompress_unlimited(BodyKind::Records, ContentEncoding::Snappy, whole.slice(..whole.len() - 1)).unwrap_err();
+        let refused = decompress_unlimited(BodyKind::Records, ContentEncoding::Snappy, whole.slice(..whole.len() - 1))
+            .unwrap_err();
         assert!(matches!(refused, ProtocolError::Corrupt { .. }), "{refused}");
     }
 
@@ -348,7 +375,9 @@ mod tests {
     fn decompression_bombs_are_rejected_as_too_large() {
         let zeros = vec![0; REQUEST_DECOMPRESSED_BYTES_MAX + 1];
         assert_eq!(decompress_unlimited(BodyKind::Json, ContentEncoding::Snappy, framed(&zeros)), Err(TOO_LARGE));
-        for encoding in [ContentEncoding::Gzip, ContentEncoding::Deflate, ContentEncoding::Zstd, ContentEncoding::Snappy] {
+        for encoding in
+            [ContentEncoding::Gzip, ContentEncoding::Deflate, ContentEncoding::Zstd, ContentEncoding::Snappy]
+        {
             let refused = decompress_unlimited(BodyKind::Json, encoding, compress(encoding, &zeros)).unwrap_err();
             assert!(matches!(refused, ProtocolError::TooLarge { .. }), "{encoding:?}: {refused}");
         }
@@ -392,7 +421,8 @@ mod tests {
     #[test]
     fn snappy_header_with_an_excessive_length_is_rejected() {
         let claims_4_gib = Bytes::from_static(&[0xff, 0xff, 0xff, 0xff, 0x0f, 0x00]);
-        let refused = decompress_unlimited(BodyKind::LokiProtobuf, ContentEncoding::Identity, claims_4_gib).unwrap_err();
+        let refused =
+            decompress_unlimited(BodyKind::LokiProtobuf, ContentEncoding::Identity, claims_4_gib).unwrap_err();
         assert!(matches!(refused, ProtocolError::TooLarge { .. }), "{refused}");
     }
 
@@ -423,7 +453,10 @@ mod tests {
         assert_eq!(ContentEncoding::from_header(Some("deflate")).unwrap(), ContentEncoding::Deflate);
         assert_eq!(ContentEncoding::from_header(Some("zstd")).unwrap(), ContentEncoding::Zstd);
         for bad in ["br", "gzip, gzip", "compress"] {
-            assert!(matches!(ContentEncoding::from_header(Some(bad)), Err(ProtocolError::UnknownEncoding { .. })), "{bad}");
+            assert!(
+                matches!(ContentEncoding::from_header(Some(bad)), Err(ProtocolError::UnknownEncoding { .. })),
+                "{bad}"
+            );
         }
     }
 }

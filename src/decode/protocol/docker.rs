@@ -22,8 +22,12 @@ pub(super) struct PartialFieldNames {
     ordinal: &'static str,
 }
 
-pub(super) const FLUENT: PartialFieldNames =
-    PartialFieldNames { id: "partial_id", is_last: "partial_last", is_partial: "partial_message", ordinal: "partial_ordinal" };
+pub(super) const FLUENT: PartialFieldNames = PartialFieldNames {
+    id: "partial_id",
+    is_last: "partial_last",
+    is_partial: "partial_message",
+    ordinal: "partial_ordinal",
+};
 pub(super) const JOURNAL: PartialFieldNames = PartialFieldNames {
     id: "CONTAINER_PARTIAL_ID",
     is_last: "CONTAINER_PARTIAL_LAST",

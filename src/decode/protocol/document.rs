@@ -67,7 +67,8 @@ pub(super) fn each<'j, T: Deserialize<'j>>(
     mut take: impl FnMut(T) -> Result<(), ProtocolError>,
 ) -> Result<(), ProtocolError> {
     let (mut json, mut failed) = (serde_json::Deserializer::from_str(list), None);
-    let read = (&mut ForEachItem { take: &mut take, failed: &mut failed }).deserialize(&mut json).and_then(|()| json.end());
+    let read =
+        (&mut ForEachItem { take: &mut take, failed: &mut failed }).deserialize(&mut json).and_then(|()| json.end());
     read.map_err(|error| failed.unwrap_or_else(|| error.into()))
 }
 

@@ -108,7 +108,12 @@ impl<'b> ForwardMessage<'b> {
         Some(Self { tag, mode, entries: &cursor.body[start..cursor.at], options })
     }
 
-    fn take(self, body: &Bytes, joiner: &mut docker::PartialLineJoiner, collector: &mut RecordCollector<'_>) -> Result<(), ProtocolError> {
+    fn take(
+        self,
+        body: &Bytes,
+        joiner: &mut docker::PartialLineJoiner,
+        collector: &mut RecordCollector<'_>,
+    ) -> Result<(), ProtocolError> {
         if !self.options.has_logs {
             return collector
                 .add(Err(RejectionReason::Unreadable("the message contains metrics or traces; send logs only")))
@@ -126,16 +131,19 @@ impl<'b> ForwardMessage<'b> {
         while cursor.at < entries.len() {
             let before = cursor;
             let is_pair = cursor.next() == Some(MsgpackToken::List(2));
-            let raw_record = is_pair.then(|| entry(&mut cursor, collector.time_context())).flatten().unwrap_or_else(|| {
-                // Corrupt bytes parse as many small values. Combine everything up to the next entry into one record.
-                cursor = before;
-                while cursor.at < entries.len() && (cursor.at == before.at || cursor.peek() != Some(MsgpackToken::List(2))) {
-                    if cursor.value().is_none() {
-                        cursor.at = entries.len();
+            let raw_record =
+                is_pair.then(|| entry(&mut cursor, collector.time_context())).flatten().unwrap_or_else(|| {
+                    // Corrupt bytes parse as many small values. Combine everything up to the next entry into one record.
+                    cursor = before;
+                    while cursor.at < entries.len()
+                        && (cursor.at == before.at || cursor.peek() != Some(MsgpackToken::List(2)))
+                    {
+                        if cursor.value().is_none() {
+                            cursor.at = entries.len();
+                        }
                     }
-                }
-                unreadable(&entries.slice(before.at..cursor.at), INVALID_ENTRY)
-            });
+                    unreadable(&entries.slice(before.at..cursor.at), INVALID_ENTRY)
+                });
             if !GROUP_MARKS.iter().any(|mark| raw_record.time == to_nanos((*mark).into(), 0).into()) {
                 let label = label.get_or_insert_with(|| self.label(&raw_record)).clone();
                 joiner.take(self.tagged(raw_record, label), collector)?;
@@ -233,7 +241,8 @@ pub(super) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> Resul
 /// Decodes a complete message with a single record, as Docker sends them.
 pub(super) fn single_record(message: &[u8]) -> Option<RawRecord> {
     let body = Bytes::copy_from_slice(message);
-    let message = ForwardMessage::read(MsgpackCursor { body: &body, at: 0 }).filter(|message| message.mode == ForwardMode::Single)?;
+    let message = ForwardMessage::read(MsgpackCursor { body: &body, at: 0 })
+        .filter(|message| message.mode == ForwardMode::Single)?;
     entry(&mut MsgpackCursor { body: &body.slice_ref(message.entries), at: 0 }, &TimeContext::utc(0))
 }
 
@@ -258,7 +267,8 @@ pub fn handling(message: &[u8]) -> MessageHandling {
         return MessageHandling::InPieces;
     }
     let body = Bytes::copy_from_slice(message);
-    match ForwardMessage::read(MsgpackCursor { body: &body, at: 0 }).map(|message| message.options).unwrap_or_default() {
+    match ForwardMessage::read(MsgpackCursor { body: &body, at: 0 }).map(|message| message.options).unwrap_or_default()
+    {
         ForwardOptions { compression: Some(_), has_logs: true, .. } => MessageHandling::InPieces,
         ForwardOptions { ack, .. } => ack.map_or(MessageHandling::Batched, MessageHandling::Acknowledged),
     }

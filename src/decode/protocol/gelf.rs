@@ -17,8 +17,8 @@ use bytes::Bytes;
 use millpond_base::limits::{GELF_CHUNKS_BYTES, GELF_CHUNKS_MAX, GELF_CHUNKS_WITHIN, READ_BYTES_MAX};
 use millpond_base::record::Text;
 
-use super::document::{self, each_document, take_time};
 use super::collector::RecordCollector;
+use super::document::{self, each_document, take_time};
 use super::{BodyKind, ContentEncoding, Framer, Framing, ProtocolError, RejectionReason, decompress_body, validate};
 use crate::json::Document;
 use crate::normalize::RawRecord;
@@ -29,7 +29,8 @@ const CHUNK_OVERHEAD: usize = 512;
 fn raw_record(mut message: Document, collector: &RecordCollector<'_>) -> Result<RawRecord, RejectionReason> {
     let text = ["short_message", "message", "full_message"].into_iter().find(|name| message.get(name).is_some());
     // If there is no message field, the whole object becomes the line.
-    let text = text.or(collector.options.lenient.then_some("message")).ok_or(RejectionReason::Missing("short_message"))?;
+    let text =
+        text.or(collector.options.lenient.then_some("message")).ok_or(RejectionReason::Missing("short_message"))?;
     message.take("version");
     let (time, host) = (take_time(&mut message, "timestamp", collector.time_context()), message.take_text("host"));
     let facility = message.0.iter().find(|(name, _)| matches!(name.as_bytes(), b"facility" | b"_facility"));

@@ -13,8 +13,8 @@ use millpond_base::limits::REQUEST_BYTES_MAX;
 
 use super::collector::RecordCollector;
 use super::{ProtocolError, docker, validate};
-use crate::json::JsonText;
 use crate::json::Document;
+use crate::json::JsonText;
 use crate::normalize::{RawRecord, in_likely_unit};
 
 const SERVICE: [&str; 4] = ["CONTAINER_NAME", "SYSLOG_IDENTIFIER", "_SYSTEMD_UNIT", "_COMM"];

@@ -21,13 +21,17 @@ use millpond_base::time::parse_rfc3339;
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
-use super::validate::{self, RecordValidator, MetadataBuilder, SentTimestamp};
 use super::label_text::parse_labels;
-use super::{TimestampBounds, BodyPosition, DecodedRequest, ProtocolError, RejectionReason};
+use super::validate::{self, MetadataBuilder, RecordValidator, SentTimestamp};
+use super::{BodyPosition, DecodedRequest, ProtocolError, RejectionReason, TimestampBounds};
 use crate::json::sanitized;
-use crate::json::{JsonTextSeed, SkipValue, BorrowedTextSeed};
+use crate::json::{BorrowedTextSeed, JsonTextSeed, SkipValue};
 
-pub(super) fn decode(body: &Bytes, acceptance: &TimestampBounds, lenient: bool) -> Result<DecodedRequest, ProtocolError> {
+pub(super) fn decode(
+    body: &Bytes,
+    acceptance: &TimestampBounds,
+    lenient: bool,
+) -> Result<DecodedRequest, ProtocolError> {
     match read(body, RecordValidator::new(acceptance, lenient)) {
         Err(error @ ProtocolError::Json { .. }) => match sanitized(body) {
             Some(sanitized) => read(&sanitized, RecordValidator::new(acceptance, lenient)),
@@ -178,7 +182,8 @@ impl<'de> Visitor<'de> for StreamVisitor<'_, '_> {
         let decoder = self.0;
         let numbered = decoder.validator.stream();
         let stream = decoder.stop(numbered)?;
-        let (mut labels, mut has_values) = (validate::labels::<&str, &str>(&[]).map_err(|reason| (reason, None)), false);
+        let (mut labels, mut has_values) =
+            (validate::labels::<&str, &str>(&[]).map_err(|reason| (reason, None)), false);
         let mut records = PendingRecords { stream, read: 0, accepted: Vec::new() };
         while let Some(name) = fields.next_key::<Name<'_>>()? {
             match &*name.0 {
@@ -357,8 +362,10 @@ impl<'de> Visitor<'de> for FieldsVisitor<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Self::Value, A::Error> {
         let mut found = Vec::new();
-        let (name_in, any) =
-            (BorrowedTextSeed { body: self.body, expected: "a name" }, JsonTextSeed { body: self.body, depth: self.depth });
+        let (name_in, any) = (
+            BorrowedTextSeed { body: self.body, expected: "a name" },
+            JsonTextSeed { body: self.body, depth: self.depth },
+        );
         while let Some(name) = fields.next_key_seed(name_in)? {
             // One field over the limit is enough for validation to reject them.
             if let Some(value) = fields.next_value_seed(any)?.filter(|_| found.len() <= METADATA_FIELDS_MAX) {
@@ -389,7 +396,8 @@ impl<'de> Visitor<'de> for EntryVisitor<'_, '_> {
             match &*name.0 {
                 "ts" | "timestamp" => {
                     if let Some(Name(text)) = fields.next_value()? {
-                        stamp = parse_rfc3339(&text).map_or(SentTimestamp::Bad(RejectionReason::InvalidTimestamp), SentTimestamp::At);
+                        stamp = parse_rfc3339(&text)
+                            .map_or(SentTimestamp::Bad(RejectionReason::InvalidTimestamp), SentTimestamp::At);
                     }
                 }
                 "line" => line = fields.next_value_seed(self.0.text(5))?.map_or_else(Text::default, |line| line.text),

@@ -18,8 +18,8 @@ use millpond_base::limits::REQUEST_RECORDS_MAX;
 use millpond_base::record::{Record, Text};
 use millpond_base::time::to_nanos;
 
-use super::validate::{self, RecordValidator, MetadataBuilder, SentTimestamp};
 use super::label_text::parse_labels;
+use super::validate::{self, MetadataBuilder, RecordValidator, SentTimestamp};
 use super::wire::{ProtobufFields, bytes, number};
 use super::{BodyPosition, DecodedRequest, ProtocolError, RejectionReason};
 

@@ -5,28 +5,28 @@
 //! Routing records and encoding responses are handled elsewhere.
 
 mod chunk;
+mod collector;
 mod datadog;
+mod decompress;
 mod docker;
 mod document;
 mod elasticsearch;
 pub mod forward;
 mod framing;
-mod collector;
 mod gelf;
-mod decompress;
 mod journal;
 mod json_lines;
-mod validate;
 mod label_text;
 mod loki_json;
 mod loki_protobuf;
 mod msgpack;
-mod otlp;
 mod options;
+mod otlp;
 mod records;
 mod splunk;
 mod streams;
 pub mod syslog;
+mod validate;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -35,15 +35,15 @@ use std::fmt;
 use bytes::Bytes;
 
 pub use self::chunk::{FluentChunk, MessageScanner};
-pub use self::docker::OpenLines;
-pub use self::elasticsearch::{BulkAction, BulkOutcome, BulkItem};
-pub use self::framing::{Framer, Framing};
 use self::collector::RecordCollector;
-pub use self::gelf::GelfReassembler;
 pub use self::decompress::{ContentEncoding, ReserveMemory, decompress_body};
-use self::validate::RecordValidator;
+pub use self::docker::OpenLines;
+pub use self::elasticsearch::{BulkAction, BulkItem, BulkOutcome};
+pub use self::framing::{Framer, Framing};
+pub use self::gelf::GelfReassembler;
 pub use self::label_text::{LabelTextError, parse_labels};
 pub use self::options::{DecodeOptions, TimeSettings};
+use self::validate::RecordValidator;
 use crate::normalize::Repair;
 use crate::reader::InputFormat;
 use millpond_base::class::ErrorClass;
@@ -486,12 +486,21 @@ impl ProtocolError {
 
     /// Only memory and rate limit errors are retryable.
     pub fn class(&self) -> ErrorClass {
-        if matches!(self, Self::OutOfMemory | Self::RateLimited { .. }) { ErrorClass::Retry } else { ErrorClass::Refuse }
+        if matches!(self, Self::OutOfMemory | Self::RateLimited { .. }) {
+            ErrorClass::Retry
+        } else {
+            ErrorClass::Refuse
+        }
     }
 }
 
 /// Decodes a body returned by [`decompress_body`]. Lines that need no unescaping are slices of the body.
-pub fn decode(kind: BodyKind, body: &Bytes, bounds: &TimestampBounds, options: &DecodeOptions) -> Result<DecodedRequest, ProtocolError> {
+pub fn decode(
+    kind: BodyKind,
+    body: &Bytes,
+    bounds: &TimestampBounds,
+    options: &DecodeOptions,
+) -> Result<DecodedRequest, ProtocolError> {
     let (mut collector, mut items) = (RecordCollector::new(bounds, options), Vec::new());
     match kind {
         BodyKind::LokiProtobuf => return loki_protobuf::decode(body, RecordValidator::new(bounds, options.lenient)),

@@ -53,7 +53,9 @@ pub(super) fn token_header(bytes: &[u8], at: usize) -> Option<(MsgpackToken, usi
     let sized = |width: usize, make: &dyn Fn(u64) -> MsgpackToken| Some((make(number(width)?), first + width));
     let unsigned = |width| sized(width, &|bits| MsgpackToken::Integer(bits.into()));
     let signed = |width: usize| {
-        sized(width, &|bits| MsgpackToken::Integer(((bits << (64 - 8 * width)).cast_signed() >> (64 - 8 * width)).into()))
+        sized(width, &|bits| {
+            MsgpackToken::Integer(((bits << (64 - 8 * width)).cast_signed() >> (64 - 8 * width)).into())
+        })
     };
     // Reads data whose length is a `width`-byte prefix plus `more`.
     let data = |width: usize, more: u8, make: fn(Range<usize>) -> MsgpackToken| {

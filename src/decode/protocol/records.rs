@@ -12,11 +12,13 @@ use millpond_base::limits::LINE_BYTES_MAX;
 use millpond_base::record::Text;
 use millpond_base::time::{DateEvidence, TimeContext};
 
-use super::validate::{RecordValidator, MetadataBuilder, SentTimestamp};
 use super::streams::StreamGrouper;
-use super::{TimestampBounds, BodyPosition, DecodedRequest, DecodeOptions, ProtocolError, RecordRejection, RejectionReason};
+use super::validate::{MetadataBuilder, RecordValidator, SentTimestamp};
+use super::{
+    BodyPosition, DecodeOptions, DecodedRequest, ProtocolError, RecordRejection, RejectionReason, TimestampBounds,
+};
 use crate::normalize::{Normalizer, RawRecord, SourceOptions};
-use crate::reader::{ReadRecord, InputFormat, LogReader, ReadError, ReadErrorKind};
+use crate::reader::{InputFormat, LogReader, ReadError, ReadErrorKind, ReadRecord};
 
 pub(super) fn decode(
     format: InputFormat,
@@ -26,7 +28,8 @@ pub(super) fn decode(
 ) -> Result<DecodedRequest, ProtocolError> {
     let (mut validator, mut streams) = (RecordValidator::new(acceptance, false), StreamGrouper::default());
     let time_context = TimeContext { now: acceptance.now, zone: options.times.zone.clone() };
-    let mut normalizer = Normalizer::new(time_context.clone(), SourceOptions { is_explicit: true, ..SourceOptions::default() });
+    let mut normalizer =
+        Normalizer::new(time_context.clone(), SourceOptions { is_explicit: true, ..SourceOptions::default() });
     let mut date_scanner = Some(LogReader::explicit(format, time_context.clone()));
     let mut reader = LogReader::explicit(format, time_context);
     reader.feed(body.clone());

@@ -9,12 +9,12 @@
 use bytes::Bytes;
 use millpond_base::time::{DateEvidence, ParsedTime};
 
-use super::document::{each_document, take_time};
 use super::collector::RecordCollector;
+use super::document::{each_document, take_time};
 use super::{DecodeOptions, ProtocolError, RejectionReason};
 use crate::json::Document;
 use crate::normalize::{RawRecord, flatten_into};
-use crate::reader::{ReadRecord, InputFormat, LogReader};
+use crate::reader::{InputFormat, LogReader, ReadRecord};
 
 /// Adds the metadata from the event's envelope, falling back to the request's defaults.
 fn with_envelope(mut raw_record: RawRecord, mut envelope: Document, preset: &DecodeOptions) -> RawRecord {

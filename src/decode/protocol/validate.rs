@@ -13,7 +13,9 @@ use millpond_base::record::{Record, StreamRecords, Text};
 use millpond_base::time::{ParsedTime, to_rfc3339};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{TimestampBounds, BodyPosition, DECODING_VERSION, DecodedRequest, ProtocolError, RecordRejection, RejectionReason};
+use super::{
+    BodyPosition, DECODING_VERSION, DecodedRequest, ProtocolError, RecordRejection, RejectionReason, TimestampBounds,
+};
 use crate::normalize::{self, ORIGINAL_TIMESTAMP, Repair, SERVICE_NAME, level_of_fields, service_of_labels};
 
 /// Flags that distinguish the events hashed into `Intake::decisions_hash` from the plain number of a record with a rejected timestamp.
@@ -235,9 +237,15 @@ impl<'a> RecordValidator<'a> {
     /// Replaces the next record's timestamp with the arrival time if it is unusable. Returns a field with the original.
     pub(super) fn replace_unusable_timestamp(&mut self, stamp: &mut SentTimestamp) -> Option<(Text, Text)> {
         let (original, repair) = match *stamp {
-            SentTimestamp::Nanos(time) if likely_unit(time, self.bounds.now).is_some() => (time, Repair::InvalidTimestamp),
-            SentTimestamp::At(time) | SentTimestamp::Nanos(time) if self.is_ahead(time) => (time, Repair::TimestampTooNew),
-            SentTimestamp::At(_) | SentTimestamp::Nanos(_) | SentTimestamp::Arrival { .. } | SentTimestamp::Bad(_) => return None,
+            SentTimestamp::Nanos(time) if likely_unit(time, self.bounds.now).is_some() => {
+                (time, Repair::InvalidTimestamp)
+            }
+            SentTimestamp::At(time) | SentTimestamp::Nanos(time) if self.is_ahead(time) => {
+                (time, Repair::TimestampTooNew)
+            }
+            SentTimestamp::At(_) | SentTimestamp::Nanos(_) | SentTimestamp::Arrival { .. } | SentTimestamp::Bad(_) => {
+                return None;
+            }
         };
         // The record still counts as having a timestamp, so an identical body is still treated as a retry.
         *stamp = SentTimestamp::At(self.bounds.now);
@@ -273,7 +281,8 @@ impl<'a> RecordValidator<'a> {
         let labels = match labels {
             Ok(labels) => labels,
             Err((reason, column)) => {
-                return self.refuse(RecordRejection { at: BodyPosition::Stream(stream), column, reason }, records.len());
+                return self
+                    .refuse(RecordRejection { at: BodyPosition::Stream(stream), column, reason }, records.len());
             }
         };
         self.accept(&labels, &mut records);

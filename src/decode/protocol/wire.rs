@@ -129,7 +129,9 @@ pub(super) fn malformed(at: usize, what: &'static str) -> ProtocolError {
 pub(super) fn bytes(value: WireValue, message: &Range<usize>) -> Result<Range<usize>, ProtocolError> {
     match value {
         WireValue::Bytes(range) => Ok(range),
-        WireValue::Varint(_) | WireValue::Fixed(_) => Err(malformed(message.start, "a field has an unexpected wire type")),
+        WireValue::Varint(_) | WireValue::Fixed(_) => {
+            Err(malformed(message.start, "a field has an unexpected wire type"))
+        }
     }
 }
 
@@ -137,7 +139,9 @@ pub(super) fn bytes(value: WireValue, message: &Range<usize>) -> Result<Range<us
 pub(super) fn number(value: WireValue, message: &Range<usize>) -> Result<u64, ProtocolError> {
     match value {
         WireValue::Varint(number) => Ok(number),
-        WireValue::Bytes(_) | WireValue::Fixed(_) => Err(malformed(message.start, "a field has an unexpected wire type")),
+        WireValue::Bytes(_) | WireValue::Fixed(_) => {
+            Err(malformed(message.start, "a field has an unexpected wire type"))
+        }
     }
 }
 
@@ -145,6 +149,8 @@ pub(super) fn number(value: WireValue, message: &Range<usize>) -> Result<u64, Pr
 pub(super) fn fixed(value: &WireValue, message: &Range<usize>) -> Result<u64, ProtocolError> {
     match value {
         WireValue::Fixed(bits) => Ok(*bits),
-        WireValue::Varint(_) | WireValue::Bytes(_) => Err(malformed(message.start, "a field has an unexpected wire type")),
+        WireValue::Varint(_) | WireValue::Bytes(_) => {
+            Err(malformed(message.start, "a field has an unexpected wire type"))
+        }
     }
 }

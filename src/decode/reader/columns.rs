@@ -1,10 +1,10 @@
 //! Detects table headers and converts rows into records.
 
 use millpond_base::record::Text;
-use millpond_base::time::{TimeContext, ParsedTime};
+use millpond_base::time::{ParsedTime, TimeContext};
 
 use super::cells::split;
-use crate::normalize::{Level, RawRecord, MemberRole, role, time_of_value};
+use crate::normalize::{Level, MemberRole, RawRecord, role, time_of_value};
 
 const SEPARATORS: [char; 4] = ['|', ',', ';', '\t'];
 const NAME_BYTES_MAX: usize = 96;
@@ -113,7 +113,9 @@ impl TableColumns {
             |wanted: &str| self.names.iter().position(|name| name.as_bytes().eq_ignore_ascii_case(wanted.as_bytes()));
         let pair = named("date").zip(named("time")).map(|(date, time)| TimeColumn::Pair { date, time });
         let mut by_name: Vec<usize> = (0..self.names.len()).filter(|at| is_time_name(&self.names[*at])).collect();
-        by_name.sort_by_key(|at| if let MemberRole::Time(rank) = role(self.names[*at].as_bytes()) { rank } else { u8::MAX });
+        by_name.sort_by_key(
+            |at| if let MemberRole::Time(rank) = role(self.names[*at].as_bytes()) { rank } else { u8::MAX },
+        );
         let by_value = (0..cells.len()).filter(|at| cells[*at].as_bytes().contains(&b':'));
         let mut candidates = pair.into_iter().chain(by_name.into_iter().chain(by_value).map(TimeColumn::One));
         candidates.find(|column| self.read_time(*column, cells, time_context).is_readable())
@@ -131,7 +133,9 @@ impl TableColumns {
         self.time = self.time.or_else(|| self.find_time(&cells, time_context));
         let time = match self.time {
             Some(column) => self.read_time(column, &cells, time_context),
-            None if self.names.iter().any(|name| matches!(role(name.as_bytes()), MemberRole::Time(_))) => ParsedTime::Invalid,
+            None if self.names.iter().any(|name| matches!(role(name.as_bytes()), MemberRole::Time(_))) => {
+                ParsedTime::Invalid
+            }
             None => super::line::search(row.as_bytes(), time_context).unwrap_or_default(),
         };
         let name = |at: usize| {

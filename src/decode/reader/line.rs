@@ -1,7 +1,7 @@
 //! Parses text lines: extracts the timestamp and strips a container runtime's prefix. Everything else stays in the text.
 
 use millpond_base::record::Text;
-use millpond_base::time::{MONTHS, TimeContext, ParsedTime};
+use millpond_base::time::{MONTHS, ParsedTime, TimeContext};
 
 use super::parts::LinePart;
 use super::trace::TraceLineKind;
@@ -43,7 +43,10 @@ fn container(rest: &[u8]) -> Option<(LinePart, &[u8])> {
     };
     let end = memchr::memchr(b' ', rest).unwrap_or(rest.len());
     let ([flag @ (b'F' | b'P')] | [flag @ (b'F' | b'P'), b':', ..]) = &rest[..end] else { return None };
-    Some((LinePart { output: Text::from_static(output), is_last: *flag == b'F' }, rest.get(end + 1..).unwrap_or_default()))
+    Some((
+        LinePart { output: Text::from_static(output), is_last: *flag == b'F' },
+        rest.get(end + 1..).unwrap_or_default(),
+    ))
 }
 
 /// Parses a syslog priority such as `<165>` and an optional version. Returns the severity and the rest.
@@ -61,7 +64,9 @@ pub(super) fn search(line: &[u8], time_context: &TimeContext) -> Option<ParsedTi
     }
     let searched = &line[..line.len().min(SEARCHED_BYTES)];
     let marked = |at: usize| match line[at] {
-        b'[' => at_start(&line[at + 1..], time_context).or_else(|| unix_time(&line[1..], time_context).filter(|_| at == 0)),
+        b'[' => {
+            at_start(&line[at + 1..], time_context).or_else(|| unix_time(&line[1..], time_context).filter(|_| at == 0))
+        }
         _ => of_key(&line[..at], &line[at + 1..], time_context),
     };
     let time = after_header(line, time_context)
@@ -69,7 +74,9 @@ pub(super) fn search(line: &[u8], time_context: &TimeContext) -> Option<ParsedTi
         .or_else(|| unix_time(line, time_context))
         .or_else(|| memchr::memchr2_iter(b'[', b'=', searched).find_map(marked));
     // The message of an exception may quote any date.
-    time.filter(|_| !matches!(TraceLineKind::of(line), TraceLineKind::Header | TraceLineKind::Cause | TraceLineKind::Uncaught))
+    time.filter(|_| {
+        !matches!(TraceLineKind::of(line), TraceLineKind::Header | TraceLineKind::Cause | TraceLineKind::Uncaught)
+    })
 }
 
 fn at_start(text: &[u8], time_context: &TimeContext) -> Option<ParsedTime> {

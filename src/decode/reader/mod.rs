@@ -37,17 +37,17 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use self::multiline::MultilineJoiner;
 pub use self::multiline::Multiline;
+use self::multiline::MultilineJoiner;
 use self::parts::{LinePart, PartialLines};
 use self::split::{Delimiting, RecordSlice, RecordSplitter};
 use self::table::{TableOutput, TableReader};
 use crate::encoding;
-pub use crate::encoding::{TextEncoding, SNIFFED_BYTES, NotText, sniff};
+pub use crate::encoding::{NotText, SNIFFED_BYTES, TextEncoding, sniff};
 use crate::normalize::RawRecord;
 use millpond_base::limits::LINE_BYTES_MAX;
 use millpond_base::record::Text;
-use millpond_base::time::{DateEvidence, TimeContext, ParsedTime};
+use millpond_base::time::{DateEvidence, ParsedTime, TimeContext};
 
 /// The expected input format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -214,7 +214,8 @@ impl LogReader {
 
     /// Returns the number of complete lines held back for a continuation.
     pub fn lines_held(&self) -> usize {
-        let first = self.joiner.first_line().into_iter().chain(self.table.as_ref().and_then(TableReader::first_line)).min();
+        let first =
+            self.joiner.first_line().into_iter().chain(self.table.as_ref().and_then(TableReader::first_line)).min();
         first.map_or(0, |first| self.splitter.line().saturating_sub(first))
     }
 
@@ -262,7 +263,8 @@ impl LogReader {
     fn read(&mut self, piece: RecordSlice) {
         let RecordSlice { line, bytes, is_truncated, form } = piece;
         if !is_truncated && form == Delimiting::Lines && self.table.as_ref().is_some_and(|table| table.wants(&bytes)) {
-            return self.with_table(|table, time_context, out| table.push((line, encoding::text(&bytes)), time_context, out));
+            return self
+                .with_table(|table, time_context, out| table.push((line, encoding::text(&bytes)), time_context, out));
         }
         if self.table.as_ref().is_some_and(|table| table.first_line().is_some()) {
             self.flush(false);
@@ -319,7 +321,8 @@ impl LogReader {
         } else {
             record.time = self.last;
         }
-        self.joiner.push(multiline::TextLine { entry: ReadRecord { line, record }, is_timed, output: None }, &mut self.ready);
+        self.joiner
+            .push(multiline::TextLine { entry: ReadRecord { line, record }, is_timed, output: None }, &mut self.ready);
     }
 
     fn take_part(&mut self, entry: ReadRecord, part: LinePart) {

@@ -155,14 +155,22 @@ impl MultilineJoiner {
             (TraceState::PythonFrames, _) if is_indented || shape == TraceLineKind::Blank => {
                 self.append(line, TraceState::PythonFrames, out)
             }
-            (TraceState::PythonFrames, TraceLineKind::Header | TraceLineKind::Other) => self.append(line, TraceState::PythonEnd, out),
-            (TraceState::PythonFrames | TraceState::PythonEnd, TraceLineKind::Chained) => self.confirm(line, TraceState::PythonChained, out),
+            (TraceState::PythonFrames, TraceLineKind::Header | TraceLineKind::Other) => {
+                self.append(line, TraceState::PythonEnd, out)
+            }
+            (TraceState::PythonFrames | TraceState::PythonEnd, TraceLineKind::Chained) => {
+                self.confirm(line, TraceState::PythonChained, out)
+            }
             // If records start with a timestamp, a line without one must continue the exception message.
-            (TraceState::PythonEnd, TraceLineKind::Header | TraceLineKind::Indented | TraceLineKind::Other) if self.is_timed() => {
+            (TraceState::PythonEnd, TraceLineKind::Header | TraceLineKind::Indented | TraceLineKind::Other)
+                if self.is_timed() =>
+            {
                 self.confirm(line, TraceState::PythonEnd, out);
             }
             (TraceState::PythonChained, TraceLineKind::Traceback) => self.confirm(line, TraceState::PythonFrames, out),
-            (TraceState::Go, _) if shape == TraceLineKind::Goroutine || trace::continues_go_panic(bytes) => self.confirm(line, TraceState::Go, out),
+            (TraceState::Go, _) if shape == TraceLineKind::Goroutine || trace::continues_go_panic(bytes) => {
+                self.confirm(line, TraceState::Go, out)
+            }
             (TraceState::Frames, _) if trace::is_node_version(bytes) && self.has_only_blank_candidates() => {
                 self.confirm(line, TraceState::Frames, out);
             }
@@ -183,7 +191,15 @@ impl MultilineJoiner {
                 }
             }
             (_, TraceLineKind::GoPanic) => self.begin(line, TraceState::Go, out),
-            (_, TraceLineKind::Uncaught | TraceLineKind::Header | TraceLineKind::Chained | TraceLineKind::Indented | TraceLineKind::Blank | TraceLineKind::Other) => {
+            (
+                _,
+                TraceLineKind::Uncaught
+                | TraceLineKind::Header
+                | TraceLineKind::Chained
+                | TraceLineKind::Indented
+                | TraceLineKind::Blank
+                | TraceLineKind::Other,
+            ) => {
                 self.push_candidate(line, shape, out);
             }
         }
@@ -234,7 +250,11 @@ impl MultilineJoiner {
                 self.candidates.len() == 1 && line.bytes().starts_with(b"\t") && !line.bytes().starts_with(b"\tat ")
             }
             TraceState::Cause => true,
-            TraceState::Properties | TraceState::Go | TraceState::PythonFrames | TraceState::PythonEnd | TraceState::PythonChained => false,
+            TraceState::Properties
+            | TraceState::Go
+            | TraceState::PythonFrames
+            | TraceState::PythonEnd
+            | TraceState::PythonChained => false,
         };
         if let Some(header) = header.filter(|_| !continues) {
             let trace = self.candidates.split_off(header);

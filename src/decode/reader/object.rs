@@ -11,7 +11,7 @@ use serde::de::Deserializer as _;
 
 use super::parts::LinePart;
 use crate::encoding;
-use crate::json::{JsonText, Document, SkipValue, sanitized};
+use crate::json::{Document, JsonText, SkipValue, sanitized};
 use crate::normalize::{DocumentLayout, Pairs, RawRecord};
 
 /// Container runtimes split lines longer than this.
@@ -21,7 +21,11 @@ const CONTAINER_PART_BYTES: usize = 16 << 10;
 ///
 /// # Errors
 /// The column of the first syntax error.
-pub(super) fn read(bytes: &Bytes, time_context: &TimeContext, is_explicit: bool) -> Result<(RawRecord, Option<LinePart>), usize> {
+pub(super) fn read(
+    bytes: &Bytes,
+    time_context: &TimeContext,
+    is_explicit: bool,
+) -> Result<(RawRecord, Option<LinePart>), usize> {
     let valid;
     let (mut document, source) = match Document::read_exactly(bytes) {
         Some(document) => (document, bytes),
@@ -76,7 +80,8 @@ fn unwrap_text(document: &mut Document, at: usize) -> Option<LinePart> {
     {
         (*text, *is_string) = (encoding::text(&bytes.into()), true);
     }
-    let part = LinePart { output: output?, is_last: text.as_bytes().ends_with(b"\n") || text.len() < CONTAINER_PART_BYTES };
+    let part =
+        LinePart { output: output?, is_last: text.as_bytes().ends_with(b"\n") || text.len() < CONTAINER_PART_BYTES };
     if let Some(line) = text.as_str().strip_suffix('\n') {
         *text = Text::within(text.buffer(), line.strip_suffix('\r').unwrap_or(line));
     }

@@ -81,7 +81,8 @@ impl TableReader {
 
     pub(super) fn push(&mut self, line: NumberedLine, time_context: &TimeContext, out: &mut Vec<TableOutput>) {
         // A title does not start with a timestamp, so such a line indicates an ordinary log.
-        let is_log = self.columns.is_none() && !self.is_expected && time_context.parse_start(line.1.as_bytes()).is_some();
+        let is_log =
+            self.columns.is_none() && !self.is_expected && time_context.parse_start(line.1.as_bytes()).is_some();
         self.lines_left = if is_log { 0 } else { self.lines_left.saturating_sub(1) };
         self.take_all(VecDeque::from([line]), time_context, out);
     }
@@ -173,7 +174,13 @@ impl TableReader {
     }
 
     /// Ends the open row. `cells` is `None` if a quote was never closed. Lines that must be reread are pushed to the front of `again`.
-    fn end_row(&mut self, cells: Option<Cells>, time_context: &TimeContext, again: &mut VecDeque<NumberedLine>, out: &mut Vec<TableOutput>) {
+    fn end_row(
+        &mut self,
+        cells: Option<Cells>,
+        time_context: &TimeContext,
+        again: &mut VecDeque<NumberedLine>,
+        out: &mut Vec<TableOutput>,
+    ) {
         let mut lines = std::mem::take(&mut self.open);
         let Some(columns) = &mut self.columns else { return };
         let cells = cells.filter(|cells| lines.len() == 1 || columns.is_complete(&cells.values)).unwrap_or_else(|| {

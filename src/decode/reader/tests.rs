@@ -60,7 +60,12 @@ fn json_object_yields_time_text_and_fields() {
     );
     assert_single_record(r#"{"log":{"level":"info"},"event":"started"}"#, "started", None, &[("log.level", "info")]);
     assert_single_record(r#"{"a":1}"#, r#"{"a":1}"#, None, &[]);
-    assert_single_record(r#"{"t":{"$date":"2026-12-21T20:00:00.001Z"},"s":"I","msg":"x"}"#, "x", Some(1_000_000), &[("s", "I")]);
+    assert_single_record(
+        r#"{"t":{"$date":"2026-12-21T20:00:00.001Z"},"s":"I","msg":"x"}"#,
+        "x",
+        Some(1_000_000),
+        &[("s", "I")],
+    );
     assert_single_record(
         r#"{"__REALTIME_TIMESTAMP":"1797883200123456","PRIORITY":"3","MESSAGE":[99,97,102,233]}"#,
         "café",
@@ -129,7 +134,12 @@ fn timestamps_of_common_line_formats_are_detected() {
     ] {
         assert_single_record(line, line, time, &[]);
     }
-    assert_single_record("<34>Dec 21 20:00:00 host su: x", "<34>Dec 21 20:00:00 host su: x", Some(0), &[("severity", "critical")]);
+    assert_single_record(
+        "<34>Dec 21 20:00:00 host su: x",
+        "<34>Dec 21 20:00:00 host su: x",
+        Some(0),
+        &[("severity", "critical")],
+    );
     let line = "<165>1 2026-12-21T20:00:00.003Z host app - - - x";
     assert_single_record(line, line, Some(3_000_000), &[("severity", "notice")]);
 }
@@ -183,7 +193,10 @@ fn invalid_json_is_rejected_with_line_and_column() {
         found.iter().filter_map(|read| read.as_ref().err()).map(|why| (why.line, why.column)).collect();
     assert_eq!(refused, [(2, Some(8)), (3, Some(1))]);
     assert_eq!(
-        read_in(InputFormat::FromFirstRecord, b"text\n{\"msg\":\"x\"}", usize::MAX).iter().filter(|read| read.is_ok()).count(),
+        read_in(InputFormat::FromFirstRecord, b"text\n{\"msg\":\"x\"}", usize::MAX)
+            .iter()
+            .filter(|read| read.is_ok())
+            .count(),
         2
     );
     assert_eq!(entries("{\"msg\":\"x\"}\nthread panicked\n{broken").len(), 3);
@@ -191,7 +204,12 @@ fn invalid_json_is_rejected_with_line_and_column() {
 
 #[test]
 fn invalid_unicode_does_not_affect_other_characters() {
-    assert_single_record(r#"{"msg":"cut \ud83d","n":"\ud83d\ude00 \\ud83d"}"#, "cut \u{fffd}", None, &[("n", "\u{1f600} \\ud83d")]);
+    assert_single_record(
+        r#"{"msg":"cut \ud83d","n":"\ud83d\ude00 \\ud83d"}"#,
+        "cut \u{fffd}",
+        None,
+        &[("n", "\u{1f600} \\ud83d")],
+    );
     assert_single_record(b"{\"msg\":\"caf\xe9\"}", "café", None, &[]);
 }
 
@@ -260,7 +278,11 @@ fn stack_trace_joins_the_preceding_error_line_but_not_an_info_line() {
         entries("/a.js:1\nnull.x\n\nTypeError: x\n    at /a.js:1:6")[0].record.level,
         Some(crate::normalize::Level::Error)
     );
-    assert_records_round_trip(&["Error: one\n    at f (/a.js:1:2)", "TypeError: two\n    at /a.js:3:4 {\n  code: 'X'\n}", "done"]);
+    assert_records_round_trip(&[
+        "Error: one\n    at f (/a.js:1:2)",
+        "TypeError: two\n    at /a.js:3:4 {\n  code: 'X'\n}",
+        "done",
+    ]);
     assert_records_round_trip(&[
         "ERROR x",
         "panic: boom\n\ngoroutine 1 [running]:\nmain.main()\n\t/main.go:7 +0x1d\nexit status 2",
@@ -270,7 +292,14 @@ fn stack_trace_joins_the_preceding_error_line_but_not_an_info_line() {
 
 #[test]
 fn lines_that_only_resemble_a_trace_stay_separate() {
-    assert_records_round_trip(&["ERROR the settings are:", "  a = 1", "  at least one (or two)", "  at 10:30", "a.b.Class: x", "b"]);
+    assert_records_round_trip(&[
+        "ERROR the settings are:",
+        "  a = 1",
+        "  at least one (or two)",
+        "  at 10:30",
+        "a.b.Class: x",
+        "b",
+    ]);
 }
 
 #[test]
@@ -383,15 +412,28 @@ fn wrapped_events_become_records_and_other_members_are_kept() {
     let grouped = ("x".to_owned(), Some(0), vec![("logGroup".to_owned(), "g".to_owned())]);
     let want = [grouped.clone(), grouped, ("x".into(), Some(0), vec![]), (r#"{"n":1}"#.into(), None, vec![])];
     for piece in [1, usize::MAX] {
-        assert_eq!(read_in(InputFormat::Auto, text.as_bytes(), piece).iter().flatten().map(summarize).collect::<Vec<_>>(), want);
+        assert_eq!(
+            read_in(InputFormat::Auto, text.as_bytes(), piece).iter().flatten().map(summarize).collect::<Vec<_>>(),
+            want
+        );
     }
-    assert_single_record(format!(r#"{{"msg":"own","events":[{event}]}}"#), "own", None, &[("events", &format!("[{event}]"))]);
+    assert_single_record(
+        format!(r#"{{"msg":"own","events":[{event}]}}"#),
+        "own",
+        None,
+        &[("events", &format!("[{event}]"))],
+    );
     assert_records_round_trip(&[r#"{"events":[{"id":1}]}"#]);
 }
 
 #[test]
 fn json_with_non_finite_numbers_is_parsed() {
-    assert_single_record(r#"{"msg":"x","loss":NaN,"in":{"max":-Infinity}}"#, "x", None, &[("loss", "NaN"), ("in.max", "-Infinity")]);
+    assert_single_record(
+        r#"{"msg":"x","loss":NaN,"in":{"max":-Infinity}}"#,
+        "x",
+        None,
+        &[("loss", "NaN"), ("in.max", "-Infinity")],
+    );
     assert_single_record(r#"{"loss":NaN}"#, r#"{"loss":"NaN"}"#, None, &[]);
 }
 

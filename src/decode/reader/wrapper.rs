@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use crate::json::Document;
-use crate::normalize::{Pairs, MemberRole, flatten_into, role};
+use crate::normalize::{MemberRole, Pairs, flatten_into, role};
 
 /// The member names that hold the list of records.
 const LISTS: [&str; 5] = ["Records", "records", "Events", "events", "logEvents"];

@@ -23,8 +23,13 @@ impl PlannerFixture {
     /// Places the shards on the first `holding` nodes and adds `spare` empty nodes. The metadata group has as many voters as allowed.
     fn new(holding: u64, shards: u32, replication_factor: usize, spare: u64) -> Self {
         let map = plan(holding, shards, replication_factor);
-        let view =
-            NodeView { state: MemberState::Active, unreachable_ms: None, zone: String::new(), has_disk_space: true, bytes: 0 };
+        let view = NodeView {
+            state: MemberState::Active,
+            unreachable_ms: None,
+            zone: String::new(),
+            has_disk_space: true,
+            bytes: 0,
+        };
         let voters = (1..=holding + spare).take(limits::METADATA_VOTERS_MAX);
         let replicas = voters.map(|node| (NodeId(node), ReplicaId(9_000 + node))).collect();
         let mut scene = Self {
@@ -61,7 +66,8 @@ impl PlannerFixture {
     fn proposed_moves(&self) -> Vec<ProposedMove> {
         let shard = |placement: &Placement| {
             let incarnations = |(node, replica): &(&NodeId, &ReplicaId)| {
-                self.nodes.get(node).is_some_and(|view| view.unreachable_ms.is_none()) && !self.given_up.contains(replica)
+                self.nodes.get(node).is_some_and(|view| view.unreachable_ms.is_none())
+                    && !self.given_up.contains(replica)
             };
             let live: BTreeMap<_, _> = placement.replicas.iter().filter(incarnations).collect();
             let view = ShardView {
@@ -86,7 +92,9 @@ impl PlannerFixture {
     /// Returns the proposed moves as `(shard, to, from)`, excluding the metadata group.
     fn shard_moves(&self) -> Vec<(u32, Option<u64>, Option<u64>)> {
         let proposed_moves = self.proposed_moves().into_iter().filter(|proposed| proposed.shard != ShardId::METADATA);
-        proposed_moves.map(|proposed| (proposed.shard.0, proposed.add.map(|node| node.0), proposed.remove.map(|node| node.0))).collect()
+        proposed_moves
+            .map(|proposed| (proposed.shard.0, proposed.add.map(|node| node.0), proposed.remove.map(|node| node.0)))
+            .collect()
     }
 
     fn apply_move(&mut self, proposed: &ProposedMove) {
@@ -169,7 +177,8 @@ fn a_dead_replica_without_a_target_does_not_block_another() {
 fn a_replica_that_exhausted_its_restart_budget_is_moved_immediately() {
     let mut scene = PlannerFixture::new(3, 2, 3, 1);
     scene.given_up.insert(scene.replica(1, 2));
-    let proposed = ProposedMove { shard: ShardId(1), add: Some(NodeId(4)), remove: Some(NodeId(2)), why: MoveReason::GivenUp };
+    let proposed =
+        ProposedMove { shard: ShardId(1), add: Some(NodeId(4)), remove: Some(NodeId(2)), why: MoveReason::GivenUp };
     assert_eq!(scene.proposed_moves(), [proposed]);
 }
 
@@ -233,7 +242,9 @@ fn concurrent_moves_to_one_node_are_limited() {
     let mut scene = PlannerFixture::new(3, 16, 3, 1);
     scene.metadata.replicas.remove(&NodeId(4));
     scene.node(1).unreachable_ms = Some(GRACE_MS);
-    let onto = |scene: &PlannerFixture| scene.proposed_moves().iter().filter(|proposed| proposed.add == Some(NodeId(4))).count();
+    let onto = |scene: &PlannerFixture| {
+        scene.proposed_moves().iter().filter(|proposed| proposed.add == Some(NodeId(4))).count()
+    };
     assert_eq!(onto(&scene), limits::MOVES_PER_NODE_MAX);
     let location = |node, replica| Some(ReplicaLocation { node: NodeId(node), replica: ReplicaId(replica) });
     let shard = ShardId(7);
@@ -272,7 +283,10 @@ fn the_metadata_group_has_a_voter_on_every_usable_node() {
 #[test]
 fn nothing_is_rebalanced_while_a_repair_is_pending() {
     let mut scene = PlannerFixture::new(3, 8, 3, 1);
-    assert!(scene.proposed_moves().iter().all(|proposed| proposed.why == MoveReason::Rebalance) && !scene.proposed_moves().is_empty());
+    assert!(
+        scene.proposed_moves().iter().all(|proposed| proposed.why == MoveReason::Rebalance)
+            && !scene.proposed_moves().is_empty()
+    );
     scene.node(4).has_disk_space = false;
     scene.node(1).state = MemberState::Draining;
     assert_eq!(scene.shard_moves(), []);

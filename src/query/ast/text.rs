@@ -6,8 +6,8 @@ use std::fmt;
 use millpond_base::matcher::Quoted;
 
 use super::{
-    BinaryOp, Cardinality, UnwrapConversion, Expr, Extraction, Grouping, LabelSelection, LabelFilter, LabelFormat, LabelSource,
-    LineFilter, LogExpr, Matcher, VectorMatching, MetricExpr, FilterOperand, RangeExpr, Stage, Unwrap,
+    BinaryOp, Cardinality, Expr, Extraction, FilterOperand, Grouping, LabelFilter, LabelFormat, LabelSelection,
+    LabelSource, LineFilter, LogExpr, Matcher, MetricExpr, RangeExpr, Stage, Unwrap, UnwrapConversion, VectorMatching,
 };
 
 /// Formats a LogQL number literal.
@@ -168,7 +168,9 @@ impl fmt::Display for LabelFilter {
                 let enclosed = (matches!(**left, Self::Or(..)), matches!(**right, Self::Or(..) | Self::And(..)));
                 write!(f, "{} and {}", MaybeParenthesized(enclosed.0, left), MaybeParenthesized(enclosed.1, right))
             }
-            Self::Or(left, right) => write!(f, "{left} or {}", MaybeParenthesized(matches!(**right, Self::Or(..)), right)),
+            Self::Or(left, right) => {
+                write!(f, "{left} or {}", MaybeParenthesized(matches!(**right, Self::Or(..)), right))
+            }
         }
     }
 }

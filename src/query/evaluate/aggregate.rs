@@ -7,7 +7,7 @@ use millpond_base::label::Labels;
 
 use super::Series;
 use crate::ast::{AggregateOp, Grouping};
-use crate::exact::{ExactMoments, ExactSum, min_ignoring_nan, max_ignoring_nan};
+use crate::exact::{ExactMoments, ExactSum, max_ignoring_nan, min_ignoring_nan};
 use crate::scan::group_labels;
 
 fn groups(grouping: &Grouping, series: Vec<Series>) -> BTreeMap<Labels, Vec<Series>> {

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use millpond_base::label::Labels;
 use millpond_base::mutant;
 
-use super::{BinaryOperation, Series, non_empty, merge_same_labels};
+use super::{BinaryOperation, Series, merge_same_labels, non_empty};
 use crate::ast::{BinaryOp, Cardinality, Grouping, VectorMatching};
-use crate::error::{QueryError, OperandSide};
+use crate::error::{OperandSide, QueryError};
 use crate::scan::group_labels;
 
 /// The left and right series of one match group.
@@ -36,7 +36,12 @@ fn groups(matching: &VectorMatching, left: Vec<Series>, right: Vec<Series>) -> B
 }
 
 /// Applies `and`, `or` or `unless`.
-pub(super) fn apply_set_operator(op: BinaryOp, matching: &VectorMatching, left: Vec<Series>, right: Vec<Series>) -> Vec<Series> {
+pub(super) fn apply_set_operator(
+    op: BinaryOp,
+    matching: &VectorMatching,
+    left: Vec<Series>,
+    right: Vec<Series>,
+) -> Vec<Series> {
     let points = |series: &[Series]| -> BTreeSet<u32> {
         series.iter().flat_map(|series| &series.points).map(|(point, _)| *point).collect()
     };
@@ -159,7 +164,8 @@ fn many_to_one(
     for (point, number) in &many.points {
         let Some((one, index, other)) = one_side.at(*point) else { continue };
         let Some(result) = apply(*number, other) else { continue };
-        let series = || Series { labels: with_included_labels(&many.labels, included, &one.labels), points: Vec::new() };
+        let series =
+            || Series { labels: with_included_labels(&many.labels, included, &one.labels), points: Vec::new() };
         found.entry(index).or_insert_with(series).points.push((*point, result));
     }
     found.into_values().collect()

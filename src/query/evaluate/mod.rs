@@ -90,7 +90,9 @@ impl MetricEvaluator {
                 let (left, right) = (self.evaluate(left, ranges)?, self.evaluate(right, ranges)?);
                 let operation = BinaryOperation { op: *op, as_bool: *bool_modifier };
                 Ok(match (left, right) {
-                    (MetricValue::Scalar(left), MetricValue::Scalar(right)) => MetricValue::Scalar(operation.apply_scalars(left, right)),
+                    (MetricValue::Scalar(left), MetricValue::Scalar(right)) => {
+                        MetricValue::Scalar(operation.apply_scalars(left, right))
+                    }
                     (MetricValue::Vector(left), MetricValue::Scalar(right)) => {
                         MetricValue::Vector(map(left, |left| operation.apply(left, right)))
                     }
@@ -100,9 +102,9 @@ impl MetricEvaluator {
                     (MetricValue::Vector(left), MetricValue::Vector(right)) if op.is_set() => {
                         MetricValue::Vector(matching::apply_set_operator(*op, matching, left, right))
                     }
-                    (MetricValue::Vector(left), MetricValue::Vector(right)) => {
-                        MetricValue::Vector(matching::apply_binary_operator(operation, matching, cardinality, left, right)?)
-                    }
+                    (MetricValue::Vector(left), MetricValue::Vector(right)) => MetricValue::Vector(
+                        matching::apply_binary_operator(operation, matching, cardinality, left, right)?,
+                    ),
                 })
             }
             MetricExpr::LabelReplace { inner, to, replacement, from, regex } => {

@@ -95,7 +95,11 @@ fn a_comparison_filters_and_with_bool_returns_zero_or_one() {
 fn vectors_are_matched_by_labels() {
     assert_evaluates_to("X / Y", &[ERRORS, REQUESTS], &[]);
     let of_500: &[TestSeries] = &[ERRORS[1], ERRORS[3]];
-    assert_evaluates_to("X / ignoring(code) Y", &[of_500, REQUESTS], &[("method=get", &[0.04]), ("method=post", &[0.05])]);
+    assert_evaluates_to(
+        "X / ignoring(code) Y",
+        &[of_500, REQUESTS],
+        &[("method=get", &[0.04]), ("method=post", &[0.05])],
+    );
     assert_evaluates_to("X / on(method) Y", &[of_500, REQUESTS], &[("method=get", &[0.04]), ("method=post", &[0.05])]);
     let shares: &[TestSeries] = &[
         ("method=get,code=404", &[0.05]),
@@ -132,7 +136,11 @@ fn group_left_and_group_right_take_labels_from_the_one_side() {
     let expected: &[TestSeries] = &[("a=1,b=1", &[NONE, 2.0]), ("a=1,b=1,o=x", &[1.0])];
     assert_evaluates_to("X * on(a) group_left(o) Y", &[many, one], expected);
     // A comparison keeps the left value, even with `group_right`.
-    assert_evaluates_to("X < on(a) group_right Y", &[&[("a=1", &[1.0])], &[("a=1,b=1", &[2.0])]], &[("a=1,b=1", &[1.0])]);
+    assert_evaluates_to(
+        "X < on(a) group_right Y",
+        &[&[("a=1", &[1.0])], &[("a=1,b=1", &[2.0])]],
+        &[("a=1,b=1", &[1.0])],
+    );
 }
 
 #[test]
@@ -163,16 +171,25 @@ fn set_operators_apply_at_each_point() {
     assert_evaluates_to("X unless Y", &[left, right], &[("a=1", &[NONE, 1.0]), ("a=2", &[2.0, 2.0, 2.0])]);
     let union: &[TestSeries] = &[("a=1", &[1.0, 1.0, 5.0]), ("a=2", &[2.0, 2.0, 2.0]), ("a=3", &[6.0, 6.0, 6.0])];
     assert_evaluates_to("X or Y", &[left, right], union);
-    assert_evaluates_to("X and on() Y", &[left, &[("b=1", &[NONE, 0.0, NONE])]], &[("a=1", &[NONE, 1.0]), ("a=2", &[NONE, 2.0])]);
+    assert_evaluates_to(
+        "X and on() Y",
+        &[left, &[("b=1", &[NONE, 0.0, NONE])]],
+        &[("a=1", &[NONE, 1.0]), ("a=2", &[NONE, 2.0])],
+    );
     let ignoring: &[TestSeries] = &[("a=1,b=2", &[0.0])];
-    assert_evaluates_to("X unless ignoring(b) Y", &[&[("a=1,b=1", &[1.0]), ("a=2,b=1", &[2.0])], ignoring], &[("a=2,b=1", &[2.0])]);
+    assert_evaluates_to(
+        "X unless ignoring(b) Y",
+        &[&[("a=1,b=1", &[1.0]), ("a=2,b=1", &[2.0])], ignoring],
+        &[("a=2,b=1", &[2.0])],
+    );
     assert_evaluates_to("sum(X) or vector(0)", &[&[("a=1", &[NONE, 3.0])]], &[("", &[0.0, 3.0])]);
     assert_evaluates_to("X or on(z) Y", &[&[], right], right);
 }
 
 #[test]
 fn aggregations_return_one_series_per_group() {
-    let given: &[TestSeries] = &[("app=a,pod=1", &[2.0, 1.0]), ("app=a,pod=2", &[4.0, NONE]), ("app=b,pod=3", &[INF, NONE])];
+    let given: &[TestSeries] =
+        &[("app=a,pod=1", &[2.0, 1.0]), ("app=a,pod=2", &[4.0, NONE]), ("app=b,pod=3", &[INF, NONE])];
     for (op, a, b) in [
         ("sum", [6.0, 1.0], INF),
         ("avg", [3.0, 1.0], INF),
@@ -238,7 +255,9 @@ fn nan_sorts_last_in_both_directions() {
 fn sorting_applies_only_to_instant_queries() {
     let given: &[TestSeries] = &[("a=1", &[2.0]), ("a=2", &[3.0]), ("a=3", &[1.0]), ("a=4", &[2.0])];
     let order = |text: &str, instant| match evaluated(text, instant, &[given]) {
-        Ok(MetricValue::Vector(series)) => series.iter().map(|series| series.labels.get("a").unwrap().to_owned()).collect(),
+        Ok(MetricValue::Vector(series)) => {
+            series.iter().map(|series| series.labels.get("a").unwrap().to_owned()).collect()
+        }
         Ok(MetricValue::Scalar(_)) | Err(_) => String::new(),
     };
     assert_eq!(order("sort(X)", true), "3142");

@@ -179,7 +179,10 @@ impl FieldSet {
         for (name, value) in processed.fields.with_origin(LabelOrigin::Metadata) {
             self.observe(name, value, line, FieldSource::Metadata);
         }
-        let found = processed.fields.with_origin(LabelOrigin::Parsed).filter(|(name, _)| ![ERROR, ERROR_DETAILS].contains(name));
+        let found = processed
+            .fields
+            .with_origin(LabelOrigin::Parsed)
+            .filter(|(name, _)| ![ERROR, ERROR_DETAILS].contains(name));
         for (name, value) in found {
             self.observe(name, value, line, source);
         }

@@ -22,8 +22,8 @@ use super::error::QueryError;
 use super::evaluate::Series;
 use super::merge::ResultData;
 use super::parser;
-use super::partial::{PartialData, Pairs};
-use super::plan::{self, EvalPoints, Query, StreamsQuery, StreamsResultKind, ShardOperation};
+use super::partial::{Pairs, PartialData};
+use super::plan::{self, EvalPoints, Query, ShardOperation, StreamsQuery, StreamsResultKind};
 
 /// A conservative estimate of the memory used by a label set or field, excluding its strings.
 const ITEM_BYTES: usize = 128;
@@ -162,7 +162,11 @@ impl Query {
         names.dedup();
         let by = if by_labels { VolumeBy::Labels(names) } else { VolumeBy::Series { names, required } };
         let query = VolumeQuery { matchers, start, end, buckets, by };
-        Ok(Self::Overview(if ranged { OverviewQuery::VolumeRange(query, limit) } else { OverviewQuery::Volume(query, limit) }))
+        Ok(Self::Overview(if ranged {
+            OverviewQuery::VolumeRange(query, limit)
+        } else {
+            OverviewQuery::Volume(query, limit)
+        }))
     }
 
     /// Plans a query for label names and their cardinality (`/detected_labels`).
@@ -273,7 +277,13 @@ impl OverviewMerger {
                     held.entry(name).or_default().insert(value);
                 }
             }
-            (OverviewState::Volume(_) | OverviewState::Labels(_) | OverviewState::Fields(_) | OverviewState::Patterns(_), _) => {
+            (
+                OverviewState::Volume(_)
+                | OverviewState::Labels(_)
+                | OverviewState::Fields(_)
+                | OverviewState::Patterns(_),
+                _,
+            ) => {
                 return None;
             }
         }
@@ -299,7 +309,9 @@ impl OverviewMerger {
             (OverviewState::Labels(labels), _) => {
                 OverviewResult::Labels(labels.into_iter().map(|(name, values)| (name, values.len())).collect())
             }
-            (OverviewState::Fields(fields), OverviewQuery::Values(query)) => OverviewResult::Values(fields.values(), query.limit),
+            (OverviewState::Fields(fields), OverviewQuery::Values(query)) => {
+                OverviewResult::Values(fields.values(), query.limit)
+            }
             (OverviewState::Fields(fields), _) => {
                 let limit = fields.limit();
                 OverviewResult::Fields(fields.fields(), limit)

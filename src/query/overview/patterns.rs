@@ -228,7 +228,10 @@ impl PatternCluster {
 
     fn bytes(&self) -> usize {
         let gaps: usize = self.gaps.iter().map(|gap| gap.len() + 32).sum();
-        PATTERN_BYTES + gaps + self.words.iter().map(PatternWord::bytes).sum::<usize>() + self.samples.len() * SAMPLE_BYTES
+        PATTERN_BYTES
+            + gaps
+            + self.words.iter().map(PatternWord::bytes).sum::<usize>()
+            + self.samples.len() * SAMPLE_BYTES
     }
 
     /// Merges a pattern that has the same separators. Words that differ become variables.
@@ -256,7 +259,9 @@ impl PatternCluster {
             let range = span.start..span.end;
             let stays = match word {
                 PatternWord::Fixed(text) => span.kind == WordKind::Fixed && *text == line[range],
-                PatternWord::Held(held) => span.kind == WordKind::Short && same(range)?.is_some_and(|value| value == *held),
+                PatternWord::Held(held) => {
+                    span.kind == WordKind::Short && same(range)?.is_some_and(|value| value == *held)
+                }
                 PatternWord::Any => continue,
             };
             if !stays {
@@ -434,7 +439,8 @@ impl PatternMiner {
         self.frequent_by_shape.clear();
         for cluster in clusters {
             let (found, gaps) = (cluster.key(), cluster.gaps.iter().map(String::as_str));
-            let alike = self.frequent_by_shape.entry(shape_of(&mut self.buffers.text, &cluster.level, gaps)).or_default();
+            let alike =
+                self.frequent_by_shape.entry(shape_of(&mut self.buffers.text, &cluster.level, gaps)).or_default();
             if alike.len() < COMPARED_MAX {
                 alike.push(found);
             }

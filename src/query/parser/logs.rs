@@ -1,12 +1,12 @@
 //! Parses stream selectors and pipeline stages.
 
 use super::super::ast::{
-    UnwrapConversion, Extraction, FilterOp, LabelSelection, LabelFormat, LabelSource, LineFilter, LogExpr, MatchOp, Matcher,
-    FilterOperand, STAGES, Stage, Unwrap,
+    Extraction, FilterOp, FilterOperand, LabelFormat, LabelSelection, LabelSource, LineFilter, LogExpr, MatchOp,
+    Matcher, STAGES, Stage, Unwrap, UnwrapConversion,
 };
 use super::super::error::{ParseCause, QueryError};
-use super::super::lexer::{TextPosition, Token};
 use super::super::filters;
+use super::super::lexer::{TextPosition, Token};
 use super::{LogQlParser, SELECTOR, with_position};
 
 /// The label that holds a record's pipeline error. Queries may read or drop it, but not set it.
@@ -242,7 +242,10 @@ impl LogQlParser {
             self.symbol(")")?;
             (label, convert)
         } else {
-            (self.name("the name of a label, or duration(..), duration_seconds(..) or bytes(..)")?, UnwrapConversion::Number)
+            (
+                self.name("the name of a label, or duration(..), duration_seconds(..) or bytes(..)")?,
+                UnwrapConversion::Number,
+            )
         };
         let mut filters = Vec::new();
         while self.take_symbol("|") {

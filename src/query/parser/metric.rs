@@ -1,11 +1,11 @@
 //! Parses metric queries: binary operators, vector aggregations, functions and range aggregations.
 
 use super::super::ast::{
-    AggregateOp, BinaryOp, Cardinality, Grouping, LogExpr, VectorMatching, MetricExpr, RangeExpr, RangeOp, Unwrap,
+    AggregateOp, BinaryOp, Cardinality, Grouping, LogExpr, MetricExpr, RangeExpr, RangeOp, Unwrap, VectorMatching,
 };
 use super::super::error::{ParseCause, QueryError};
-use super::super::lexer::{TextPosition, Token};
 use super::super::filters;
+use super::super::lexer::{TextPosition, Token};
 use super::{LogQlParser, with_position};
 
 /// The argument of a range aggregation.

@@ -17,8 +17,8 @@ use millpond_base::limits::{QUERY_DEPTH_MAX, QUERY_REGEXES_MAX, QUERY_TEXT_BYTES
 
 use super::ast::{Expr, Matcher};
 use super::error::{ParseCause, QueryError};
-use super::lexer::{TextPosition, Token, tokens};
 use super::filters;
+use super::lexer::{TextPosition, Token, tokens};
 
 const SELECTOR: &str = "a stream selector such as {app=\"x\"}";
 

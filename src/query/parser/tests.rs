@@ -322,7 +322,9 @@ fn line_filter() -> impl Strategy<Value = LineFilter> {
         let needle = |(ip, text): (bool, String)| match op {
             FilterOp::Contains | FilterOp::NotContains if ip => FilterOperand::Ip(text),
             FilterOp::Matches | FilterOp::NotMatches => FilterOperand::Text(regex_syntax::escape(&text)),
-            FilterOp::Contains | FilterOp::NotContains | FilterOp::Pattern | FilterOp::NotPattern => FilterOperand::Text(text),
+            FilterOp::Contains | FilterOp::NotContains | FilterOp::Pattern | FilterOp::NotPattern => {
+                FilterOperand::Text(text)
+            }
         };
         LineFilter { op, alternatives: needles.into_iter().map(needle).collect() }
     })
@@ -392,7 +394,12 @@ fn grouping() -> impl Strategy<Value = Grouping> {
 }
 
 fn range() -> impl Strategy<Value = RangeExpr> {
-    let convert = [UnwrapConversion::Number, UnwrapConversion::Duration, UnwrapConversion::DurationSeconds, UnwrapConversion::Bytes];
+    let convert = [
+        UnwrapConversion::Number,
+        UnwrapConversion::Duration,
+        UnwrapConversion::DurationSeconds,
+        UnwrapConversion::Bytes,
+    ];
     let unwrap = (name(), prop::sample::select(convert.to_vec()), prop::collection::vec(label_filter(), 0..2))
         .prop_map(|(label, convert, filters)| Unwrap { label, convert, filters });
     let op = prop::sample::select(RangeOp::ALL.to_vec());

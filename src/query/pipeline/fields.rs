@@ -108,8 +108,11 @@ pub struct RecordLabels<'a> {
 impl<'a> RecordLabels<'a> {
     /// Creates the labels of a stored record.
     pub fn new(labels: &'a Labels, metadata: &'a [(&'a str, &'a str)]) -> Self {
-        let field =
-            |(name, value)| RecordLabel { name: Cow::Borrowed(name), value: Cow::Borrowed(value), origin: LabelOrigin::Stream };
+        let field = |(name, value)| RecordLabel {
+            name: Cow::Borrowed(name),
+            value: Cow::Borrowed(value),
+            origin: LabelOrigin::Stream,
+        };
         let mut fields = Self {
             fields: labels.iter().map(field).collect(),
             labels,

@@ -5,11 +5,11 @@ use std::borrow::Cow;
 use memchr::{memchr2_iter, memmem};
 
 use super::ProcessedRecord;
-use super::fields::{ERROR, ERROR_DETAILS, PipelineErrorKind, RecordLabels, LabelOrigin};
-use crate::ast::{LabelSelection, LabelFormat, LabelSource};
+use super::fields::{ERROR, ERROR_DETAILS, LabelOrigin, PipelineErrorKind, RecordLabels};
+use crate::ast::{LabelFormat, LabelSelection, LabelSource};
 use crate::error::QueryError;
 use crate::filters::{LabelPattern, invalid_argument};
-use crate::template::{TemplateContext, Template};
+use crate::template::{Template, TemplateContext};
 
 fn template(text: &str) -> Result<Template, QueryError> {
     Template::new(text).map_err(|why| invalid_argument("template", text, why))

@@ -12,7 +12,7 @@ use millpond_base::label::{label_name, push_label_name};
 use millpond_base::limits::{FIELD_BYTES_PER_RECORD_MAX, FIELDS_PER_RECORD_MAX, JSON_DEPTH_MAX};
 
 use super::fields::{LabelLimitExceeded, into_label_name};
-use super::{LineParseError, PipelineErrorKind, LabelSink, LineParser};
+use super::{LabelSink, LineParseError, LineParser, PipelineErrorKind};
 use crate::ast::Extraction;
 use crate::error::QueryError;
 use crate::filters::invalid_argument;

@@ -29,8 +29,9 @@ pub(super) fn relevant_variables(
             match value {
                 Cow::Borrowed(value) => {
                     let start = value.as_ptr() as usize - line.as_ptr() as usize;
-                    let holds =
-                        |variable: &VariableSpan| variable.span.start < start + value.len() && variable.span.end > start;
+                    let holds = |variable: &VariableSpan| {
+                        variable.span.start < start + value.len() && variable.span.end > start
+                    };
                     relevant_variables.extend((0..varying.len()).filter(|at| holds(&varying[*at])));
                 }
                 // The value was unescaped, so its position in the line is unknown.
@@ -50,8 +51,11 @@ fn has_one_shape(line: &[u8], varying: &[VariableSpan]) -> bool {
     let (mut at, mut next) = (0, varying.iter().enumerate().peekable());
     while at < line.len() {
         if let Some((number, variable)) = next.next_if(|(_, variable)| variable.span.start == at) {
-            let fits =
-                if in_string { !escaped && variable.kind <= CharClass::Plain } else { is_number(line, varying, number) };
+            let fits = if in_string {
+                !escaped && variable.kind <= CharClass::Plain
+            } else {
+                is_number(line, varying, number)
+            };
             if !fits {
                 return false;
             }
@@ -142,7 +146,11 @@ mod tests {
             (r#"{"tag":"\"<w1f>\"","status": <n200>}"#, vec!["status"], vec!["200"]),
             (r#"{"status":<n200>}"#, vec!["status_extracted"], vec!["200"]),
         ] {
-            assert_eq!(relevant_values(line, &names), Some(relevant_variables.into_iter().map(str::to_owned).collect()), "{line}");
+            assert_eq!(
+                relevant_values(line, &names),
+                Some(relevant_variables.into_iter().map(str::to_owned).collect()),
+                "{line}"
+            );
         }
     }
 

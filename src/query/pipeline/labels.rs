@@ -6,8 +6,8 @@
 use super::fields::{ERROR, ERROR_DETAILS, PipelineErrorKind, RecordLabels};
 use crate::ast::{CompareOp, LabelFilter, MatchOp};
 use crate::error::QueryError;
-use crate::ip::IpRange;
 use crate::filters::{LabelPattern, invalid_argument};
+use crate::ip::IpRange;
 use crate::quantity;
 
 /// A compiled label filter.
@@ -92,7 +92,8 @@ impl CompiledLabelFilter {
             Self::Bytes { name, op, value } => compare(fields, name, *op, value, "a number of bytes", quantity::bytes),
             // Records with an error always pass an IP filter.
             Self::Ip { name, negative, range } => {
-                fields.error().is_some() || value(fields, name).is_some_and(|text| range.matches_value(text) != *negative)
+                fields.error().is_some()
+                    || value(fields, name).is_some_and(|text| range.matches_value(text) != *negative)
             }
             Self::And(left, right) => left.matches(fields) && right.matches(fields),
             Self::Or(left, right) => left.matches(fields) || right.matches(fields),

@@ -9,7 +9,7 @@ use memchr::memchr2;
 use millpond_base::label::label_name;
 
 use super::json::unescaped;
-use super::{LineParseError, PipelineErrorKind, LabelSink, LineParser};
+use super::{LabelSink, LineParseError, LineParser, PipelineErrorKind};
 use crate::ast::Extraction;
 
 /// The `| logfmt` stage.

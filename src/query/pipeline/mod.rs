@@ -5,9 +5,9 @@
 mod fields;
 mod format;
 mod json;
+mod json_variables;
 mod labels;
 mod logfmt;
-mod json_variables;
 mod regexp;
 #[cfg(test)]
 mod tests;
@@ -16,15 +16,15 @@ mod unwrap;
 
 use std::borrow::Cow;
 
-pub use fields::{ERROR, ERROR_DETAILS, PipelineErrorKind, RecordLabels, LabelOrigin, matches_any_name, visible_name};
+pub use fields::{ERROR, ERROR_DETAILS, LabelOrigin, PipelineErrorKind, RecordLabels, matches_any_name, visible_name};
 pub(super) use json::paths as json_paths;
 pub use unwrap::CompiledUnwrap;
 
 use super::ast::Stage;
 use super::capture::PatternExpr;
 use super::error::{ParseCause, QueryError};
-use super::lexer::TextPosition;
 use super::filters::{LineFilters, invalid_argument};
+use super::lexer::TextPosition;
 use fields::LabelLimitExceeded;
 use format::{KeepOrDropStage, LabelFormatter, LineFormatter};
 use json::JsonParser;
@@ -260,10 +260,12 @@ impl CompiledStage {
         Ok(match stage {
             Stage::Filter(_) => Self::Filter(LineFilters::new(std::slice::from_ref(stage))?),
             Stage::Json(extractions) => Self::Json(JsonParser::new(extractions)?),
-            Stage::Logfmt { strict, keep_empty, fields } => Self::Logfmt(LogfmtParser::new(*strict, *keep_empty, fields)),
-            Stage::Pattern(text) => {
-                Self::Pattern(CaptureParser(PatternExpr::parser(text).map_err(|why| invalid_argument("pattern", text, why))?))
+            Stage::Logfmt { strict, keep_empty, fields } => {
+                Self::Logfmt(LogfmtParser::new(*strict, *keep_empty, fields))
             }
+            Stage::Pattern(text) => Self::Pattern(CaptureParser(
+                PatternExpr::parser(text).map_err(|why| invalid_argument("pattern", text, why))?,
+            )),
             Stage::Regexp(text) => Self::Regexp(RegexpParser::new(text)?),
             Stage::Unpack => Self::Unpack,
             Stage::Labels(filter) => Self::Labels(CompiledLabelFilter::new(filter)?),

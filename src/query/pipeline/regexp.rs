@@ -7,10 +7,10 @@ use millpond_base::label::is_label_name;
 use regex_automata::PatternID;
 use regex_automata::meta::Regex;
 
-use super::{LineParseError, LabelSink, LineParser};
+use super::{LabelSink, LineParseError, LineParser};
 use crate::error::{ParseCause, QueryError};
+use crate::filters::{invalid_argument, line_regex};
 use crate::lexer::TextPosition;
-use crate::filters::{line_regex, invalid_argument};
 
 pub(super) struct RegexpParser {
     regex: Regex,

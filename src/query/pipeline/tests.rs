@@ -9,8 +9,8 @@ use serde_json::Value;
 
 use super::*;
 use crate::ast::{
-    CompareOp, UnwrapConversion, Extraction, FilterOp, LabelSelection, LabelFilter, LabelFormat, LabelSource, LineFilter, MatchOp,
-    Matcher, FilterOperand, Unwrap,
+    CompareOp, Extraction, FilterOp, FilterOperand, LabelFilter, LabelFormat, LabelSelection, LabelSource, LineFilter,
+    MatchOp, Matcher, Unwrap, UnwrapConversion,
 };
 
 /// A processed record: its line and its labels. The names of stream and metadata labels have a suffix that gives their origin.
@@ -487,7 +487,11 @@ fn decolorize_removes_control_sequences() {
 fn line_filters_run_first_unless_an_earlier_stage_rewrites_the_line() {
     let stages = |stages: &[Stage]| Pipeline::new(stages).unwrap();
     let early = stages(&[contains("a"), json(), contains("b")]);
-    assert!(early.leading_line_filters().matches(b"ab") && !early.leading_line_filters().matches(b"a") && !early.has_only_line_filters());
+    assert!(
+        early.leading_line_filters().matches(b"ab")
+            && !early.leading_line_filters().matches(b"a")
+            && !early.has_only_line_filters()
+    );
     assert!(stages(&[contains("a")]).has_only_line_filters());
     let unpacked = [Stage::Unpack, contains("original")];
     assert!(stages(&unpacked).leading_line_filters().is_empty());

@@ -2,7 +2,7 @@
 
 use super::fields::{PipelineErrorKind, RecordLabels};
 use super::labels::{CompiledLabelFilter, number};
-use crate::ast::{UnwrapConversion, Grouping, Unwrap};
+use crate::ast::{Grouping, Unwrap, UnwrapConversion};
 use crate::error::QueryError;
 use crate::quantity;
 
@@ -26,7 +26,9 @@ impl CompiledUnwrap {
         let text = fields.get(&self.label).filter(|text| !text.is_empty())?;
         let (value, what) = match self.convert {
             UnwrapConversion::Number => (number(text), "a number"),
-            UnwrapConversion::Duration | UnwrapConversion::DurationSeconds => (quantity::nanoseconds(text).map(seconds), "a duration"),
+            UnwrapConversion::Duration | UnwrapConversion::DurationSeconds => {
+                (quantity::nanoseconds(text).map(seconds), "a duration")
+            }
             UnwrapConversion::Bytes => (quantity::bytes(text).map(|bytes| bytes as f64), "a number of bytes"),
         };
         if value.is_none() {

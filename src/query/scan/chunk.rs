@@ -5,9 +5,9 @@ use std::ops::RangeInclusive;
 
 use millpond_base::id::ShardId;
 use millpond_block::minutes::MINUTE;
-use millpond_block::selection::RowSelection;
 use millpond_block::records::RecordReader;
 use millpond_block::rows::{Projection, Rows, Stream, Summary};
+use millpond_block::selection::RowSelection;
 use millpond_block::{BlockError, FieldClassifier};
 
 use super::source::ChunkSource;
@@ -83,12 +83,20 @@ impl OpenChunk<'_> {
     /// Removes the rows that fail the pipeline's leading line filters.
     pub(super) fn apply_line_filters(&self, pipeline: &Pipeline, rows: &mut RowSelection) -> Result<(), QueryError> {
         let filters = pipeline.leading_line_filters();
-        if rows.is_empty() || filters.is_empty() { Ok(()) } else { self.with_location(filters.filter_rows(&self.records, rows)) }
+        if rows.is_empty() || filters.is_empty() {
+            Ok(())
+        } else {
+            self.with_location(filters.filter_rows(&self.records, rows))
+        }
     }
 
     /// Removes the rows that fail the pipeline's filters on stored labels. Returns true if the remaining rows need no more processing:
     /// there are no other stages, and no row has an error.
-    pub(super) fn apply_stored_filters(&self, pipeline: &Pipeline, rows: &mut RowSelection) -> Result<bool, QueryError> {
+    pub(super) fn apply_stored_filters(
+        &self,
+        pipeline: &Pipeline,
+        rows: &mut RowSelection,
+    ) -> Result<bool, QueryError> {
         if rows.is_empty() || !pipeline.has_stored_filters() {
             return Ok(pipeline.has_only_line_filters());
         }

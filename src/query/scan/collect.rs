@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use millpond_base::limits::PARTIAL_BYTES;
 use millpond_base::mutant;
-use millpond_block::selection::RowSelection;
 use millpond_block::rows::{Projection, Rows, Stream, Summary};
+use millpond_block::selection::RowSelection;
 
 use super::chunk::OpenChunk;
-use super::{ScanControl, ScanControlFn, ChunkProgress};
+use super::{ChunkProgress, ScanControl, ScanControlFn};
 use crate::error::QueryError;
-use crate::partial::{PartialRecord, PartialRecords, PartialStream, Pairs, pairs};
-use crate::pipeline::{LabelOrigin, Pipeline, ProcessedRecord, PipelineInput};
+use crate::partial::{Pairs, PartialRecord, PartialRecords, PartialStream, pairs};
+use crate::pipeline::{LabelOrigin, Pipeline, PipelineInput, ProcessedRecord};
 
 /// A conservative estimate of a record's encoded size, excluding its strings.
 const RECORD_BYTES: usize = 64;
@@ -123,7 +123,11 @@ impl RecordCollector {
     }
 
     /// Collects the matching records of a chunk.
-    pub(super) fn read(&mut self, chunk: &OpenChunk<'_>, control: ScanControlFn<'_>) -> Result<ChunkProgress, QueryError> {
+    pub(super) fn read(
+        &mut self,
+        chunk: &OpenChunk<'_>,
+        control: ScanControlFn<'_>,
+    ) -> Result<ChunkProgress, QueryError> {
         let (start, end) = self.options.time;
         let mut rows = chunk.select_rows(&(start..=end.map_or(i64::MAX, |end| end - 1)))?;
         self.remove_out_of_range(chunk, &mut rows)?;
@@ -163,7 +167,8 @@ impl RecordCollector {
         if is_free || rows.is_empty() {
             return Ok(());
         }
-        let (times, offsets) = (chunk.with_location(chunk.records.timestamps())?, chunk.with_location(chunk.records.offsets())?);
+        let (times, offsets) =
+            (chunk.with_location(chunk.records.timestamps())?, chunk.with_location(chunk.records.offsets())?);
         rows.retain(|row| {
             let key = order.key(times[row], offsets[row]);
             offsets[row] >= from && after.is_none_or(|after| key > after) && self.cutoff.is_none_or(|bound| key < bound)
@@ -177,7 +182,8 @@ impl RecordCollector {
         if rows.len() <= limit {
             return Ok(());
         }
-        let (times, offsets) = (chunk.with_location(chunk.records.timestamps())?, chunk.with_location(chunk.records.offsets())?);
+        let (times, offsets) =
+            (chunk.with_location(chunk.records.timestamps())?, chunk.with_location(chunk.records.offsets())?);
         let mut keys: Vec<SortKey> = rows.iter().map(|row| order.key(times[row], offsets[row])).collect();
         let bound = *keys.select_nth_unstable(limit).1;
         rows.retain(|row| order.key(times[row], offsets[row]) < bound);
@@ -216,13 +222,15 @@ impl RecordCollector {
                     ScanControl::Stop => return Err(QueryError::Cancelled),
                 }
                 let metadata: Vec<(&str, &str)> = metadata.collect();
-                let record = PipelineInput { timestamp, line: rows.line(row), labels: rows.stream(row), metadata: &metadata };
+                let record =
+                    PipelineInput { timestamp, line: rows.line(row), labels: rows.stream(row), metadata: &metadata };
                 let Some(ProcessedRecord { line, fields }) = pipeline.run(&record) else { continue };
                 let stream = match fields.stream() {
                     None => *indexes[at].get_or_insert_with(|| self.index(&rows.streams()[at])),
                     Some(labels) => self.index(&Stream { tenant: rows.streams()[at].tenant.clone(), labels }),
                 };
-                let (metadata, parsed) = (owned(fields.with_origin(LabelOrigin::Metadata)), owned(fields.with_origin(LabelOrigin::Parsed)));
+                let (metadata, parsed) =
+                    (owned(fields.with_origin(LabelOrigin::Metadata)), owned(fields.with_origin(LabelOrigin::Parsed)));
                 CollectedRecord { key, offset, timestamp, stream, line: line.into_owned(), metadata, parsed }
             };
             bytes += kept.bytes();
@@ -258,8 +266,9 @@ impl RecordCollector {
         let mut bytes = 0;
         let mut sent = vec![false; self.streams.len()];
         let past = self.kept.iter().enumerate().position(|(at, kept)| {
-            let past =
-                at >= self.options.limit || bytes >= PARTIAL_BYTES || self.cutoff.is_some_and(|bound| kept.key >= bound);
+            let past = at >= self.options.limit
+                || bytes >= PARTIAL_BYTES
+                || self.cutoff.is_some_and(|bound| kept.key >= bound);
             bytes += kept.bytes();
             if !std::mem::replace(&mut sent[kept.stream as usize], true) {
                 bytes += stream_bytes(&self.streams[kept.stream as usize]);

@@ -6,14 +6,14 @@ use std::ops::Range;
 use millpond_base::label::Labels;
 use millpond_base::limits::QUERY_BYTES_MAX;
 use millpond_block::minutes::MINUTE;
-use millpond_block::selection::RowSelection;
 use millpond_block::rows::{Projection, Rows, Stream, Summary};
-use millpond_block::{LineClassifier, FieldClassifier, VariableSpan};
+use millpond_block::selection::RowSelection;
+use millpond_block::{FieldClassifier, LineClassifier, VariableSpan};
 
 use super::chunk::OpenChunk;
-use super::sample::{skip_rows, process, needs_lines, series_of};
+use super::sample::{needs_lines, process, series_of, skip_rows};
 use super::stream_filter::PerStreamCache;
-use super::{ScanControlFn, ChunkProgress};
+use super::{ChunkProgress, ScanControlFn};
 use crate::ast::Grouping;
 use crate::error::QueryError;
 use crate::partial::{CountSeries, pairs};
@@ -178,7 +178,11 @@ impl WindowCounter {
     }
 
     /// Counts the matching records of a chunk.
-    pub(super) fn read(&mut self, chunk: &OpenChunk<'_>, control: ScanControlFn<'_>) -> Result<ChunkProgress, QueryError> {
+    pub(super) fn read(
+        &mut self,
+        chunk: &OpenChunk<'_>,
+        control: ScanControlFn<'_>,
+    ) -> Result<ChunkProgress, QueryError> {
         let taken = match self.count_by_minute(chunk)? {
             Some(matched) => ChunkProgress { matched, remaining: RowSelection::default() },
             None => self.read_rows(chunk, control)?,
@@ -201,8 +205,14 @@ impl WindowCounter {
     }
 
     /// Runs the pipeline on rows that passed the leading filters, and counts them. Returns the rows that are still unprocessed.
-    pub(super) fn process_rows(&mut self, chunk: &OpenChunk<'_>, rows: RowSelection, control: ScanControlFn<'_>) -> Result<RowSelection, QueryError> {
-        let done = self.process(&chunk.decode_rows(&rows, Projection { lines: self.lines, metadata: true })?, control)?;
+    pub(super) fn process_rows(
+        &mut self,
+        chunk: &OpenChunk<'_>,
+        rows: RowSelection,
+        control: ScanControlFn<'_>,
+    ) -> Result<RowSelection, QueryError> {
+        let done =
+            self.process(&chunk.decode_rows(&rows, Projection { lines: self.lines, metadata: true })?, control)?;
         Ok(skip_rows(rows, done))
     }
 
@@ -211,8 +221,11 @@ impl WindowCounter {
     fn count_by_minute(&mut self, chunk: &OpenChunk<'_>) -> Result<Option<u64>, QueryError> {
         let EvalPoints { start, step, count } = self.points;
         let are_minutes = [start, self.window, if count > 1 { step } else { 0 }].iter().all(|time| time % MINUTE == 0);
-        let is_plain = self.pipeline.has_only_line_filters() && self.pipeline.leading_line_filters().is_empty() && !self.bytes_of_lines;
-        if !(are_minutes && is_plain && chunk.has_no_partly_hidden_stream()) || self.common_point_range(chunk).is_some() {
+        let is_plain = self.pipeline.has_only_line_filters()
+            && self.pipeline.leading_line_filters().is_empty()
+            && !self.bytes_of_lines;
+        if !(are_minutes && is_plain && chunk.has_no_partly_hidden_stream()) || self.common_point_range(chunk).is_some()
+        {
             return Ok(None);
         }
         let Self { grouping, series, indexes, by_stream, window, .. } = self;
@@ -220,7 +233,8 @@ impl WindowCounter {
             return Ok(None);
         }
         let mut class = |stream: &Stream| {
-            by_stream.get_or_insert_with(stream, || index(series, indexes, labels_of(grouping.as_ref(), stream, &[]), false))
+            by_stream
+                .get_or_insert_with(stream, || index(series, indexes, labels_of(grouping.as_ref(), stream, &[]), false))
         };
         let streams = chunk.records.streams().iter().zip(&chunk.visible_from);
         let classes: Vec<Option<u32>> = streams.map(|(stream, shown)| shown.map(|_| class(stream))).collect();
@@ -253,10 +267,13 @@ impl WindowCounter {
         let windows = self.common_point_range(chunk);
         let Self { pipeline, grouping, series, indexes, by_stream, bytes_of_lines: bytes, points, .. } = self;
         let (grouping, streams, bytes) = (grouping.as_ref(), chunk.records.streams(), *bytes);
-        let mut stored = StoredLabelClassifier { pipeline, grouping, streams, series, indexes, by_stream, bytes, failed: false };
+        let mut stored =
+            StoredLabelClassifier { pipeline, grouping, streams, series, indexes, by_stream, bytes, failed: false };
         let Some(windows) = windows else {
             let mut classes = Vec::new();
-            chunk.with_location(chunk.records.classify(rows, &mut stored, &mut |run, class| classes.push((run, class))))?;
+            chunk.with_location(
+                chunk.records.classify(rows, &mut stored, &mut |run, class| classes.push((run, class))),
+            )?;
             return if stored.failed { Ok(false) } else { self.add_classes(chunk, classes).map(|()| true) };
         };
         let mut counts: BTreeMap<u32, usize> = BTreeMap::new();

@@ -7,7 +7,7 @@ use millpond_base::limits::QUERY_BYTES_MAX;
 use millpond_block::rows::Summary;
 
 use crate::error::QueryError;
-use crate::partial::{PartialData, Pairs, pairs};
+use crate::partial::{Pairs, PartialData, pairs};
 use crate::plan::{StreamsQuery, StreamsResultKind};
 use crate::tenant_label::TENANT_LABEL;
 
@@ -70,6 +70,10 @@ impl LabelLister {
     }
 
     pub(super) fn finish(self) -> PartialData {
-        if self.want == StreamsResultKind::Series { PartialData::Series(self.series) } else { PartialData::Texts(self.texts) }
+        if self.want == StreamsResultKind::Series {
+            PartialData::Series(self.series)
+        } else {
+            PartialData::Texts(self.texts)
+        }
     }
 }

@@ -7,43 +7,43 @@
 //! queries visit chunks in the requested order and end as soon as no remaining chunk can contribute to the result.
 
 mod chunk;
-mod count;
 mod collect;
+mod count;
 mod list;
+mod overview_scan;
 mod sample;
 mod source;
-mod overview_scan;
+mod stream_filter;
 #[cfg(test)]
 mod tests;
-mod stream_filter;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-pub use count::{merged_labels, group_labels};
+pub use count::{group_labels, merged_labels};
 pub(super) use list::is_internal_label;
 
 use super::error::QueryError;
-use super::overview::detected::{FieldSet, FieldsQuery, PartialField, DetectionParsers};
-use super::overview::{PartialOverview, OverviewOperation};
-use super::partial::{SkipCounts, PartialData, ShardReadInfo, PartialResult, ScanStats, PruningStats};
 use super::filters::StreamPattern;
+use super::overview::detected::{DetectionParsers, FieldSet, FieldsQuery, PartialField};
+use super::overview::{OverviewOperation, PartialOverview};
+use super::partial::{PartialData, PartialResult, PruningStats, ScanStats, ShardReadInfo, SkipCounts};
 use super::pipeline::Pipeline;
-use super::plan::{Direction, LogQuery, OffsetQuery, ShardRequest, ShardOperation};
+use super::plan::{Direction, LogQuery, OffsetQuery, ShardOperation, ShardRequest};
 use chunk::OpenChunk;
+use collect::{CollectOptions, RecordCollector, RecordOrder, SortKey};
 use count::WindowCounter;
-use collect::{RecordCollector, SortKey, RecordOrder, CollectOptions};
 use list::LabelLister;
 use millpond_base::id::{Offset, ShardId};
 use millpond_base::label::Labels;
 use millpond_block::ids::IdMinimizers;
-use millpond_block::selection::RowSelection;
 use millpond_block::rows::Summary;
+use millpond_block::selection::RowSelection;
 use millpond_shard::HeadView;
 use millpond_storage::segment::Segment;
-use sample::SampleAggregator;
-use source::{SegmentBlockRef, ChunkSource};
 use overview_scan::OverviewScanner;
+use sample::SampleAggregator;
+use source::{ChunkSource, SegmentBlockRef};
 use stream_filter::StreamFilter;
 
 /// A point-in-time snapshot of a shard.
@@ -152,7 +152,12 @@ impl ScanOperator {
     }
 
     /// Resumes a paused chunk. Returns the rows that are still unprocessed.
-    fn resume(&mut self, chunk: &OpenChunk<'_>, left: RowSelection, control: ScanControlFn<'_>) -> Result<RowSelection, QueryError> {
+    fn resume(
+        &mut self,
+        chunk: &OpenChunk<'_>,
+        left: RowSelection,
+        control: ScanControlFn<'_>,
+    ) -> Result<RowSelection, QueryError> {
         match self {
             Self::List(_) | Self::Overview(_) => Ok(RowSelection::default()),
             Self::Count(counter) => counter.process_rows(chunk, left, control),
@@ -176,7 +181,9 @@ impl ScanOperator {
     /// Returns the ids that every matching line must contain.
     fn ids(&self) -> IdMinimizers {
         match self {
-            Self::Collect(collector) | Self::DetectFields(collector, _) => collector.pipeline().leading_line_filters().ids(),
+            Self::Collect(collector) | Self::DetectFields(collector, _) => {
+                collector.pipeline().leading_line_filters().ids()
+            }
             Self::Count(counter) => counter.pipeline().leading_line_filters().ids(),
             Self::Aggregate(sampler) => sampler.pipeline().leading_line_filters().ids(),
             Self::List(_) | Self::Overview(_) => IdMinimizers::default(),
@@ -228,10 +235,17 @@ fn offset_collector(query: &OffsetQuery) -> Result<RecordCollector, QueryError> 
 }
 
 /// Returns the operator and stream selectors for an overview request.
-fn overview_operator(want: &OverviewOperation, tenant_label: bool) -> Result<(ScanOperator, Vec<StreamPattern>), QueryError> {
+fn overview_operator(
+    want: &OverviewOperation,
+    tenant_label: bool,
+) -> Result<(ScanOperator, Vec<StreamPattern>), QueryError> {
     let (work, matchers) = match want {
-        OverviewOperation::Volume(query) => (ScanOperator::Overview(OverviewScanner::for_volume(query, tenant_label)), &query.matchers),
-        OverviewOperation::Patterns(query) => (ScanOperator::Overview(OverviewScanner::for_patterns(query)), &query.matchers),
+        OverviewOperation::Volume(query) => {
+            (ScanOperator::Overview(OverviewScanner::for_volume(query, tenant_label)), &query.matchers)
+        }
+        OverviewOperation::Patterns(query) => {
+            (ScanOperator::Overview(OverviewScanner::for_patterns(query)), &query.matchers)
+        }
         OverviewOperation::Fields(query) => {
             let FieldsQuery { logs, start, end, line_limit: limit, .. } = query;
             let (logs, direction) = (logs.clone(), Direction::Backward);
@@ -271,12 +285,19 @@ impl Scan {
         let (operator, selectors) = match &request.want {
             ShardOperation::Records(query) => (ScanOperator::Collect(record_collector(query)?), one(&query.logs)?),
             ShardOperation::Counts(query) => (ScanOperator::Count(WindowCounter::new(query)?), one(&query.logs)?),
-            ShardOperation::Numbers(query) => (ScanOperator::Aggregate(SampleAggregator::new(query, view.shard)?), one(&query.logs)?),
-            ShardOperation::Offsets(query) => (ScanOperator::Collect(offset_collector(query)?), query.logs.as_ref().map_or(Ok(vec![]), one)?),
+            ShardOperation::Numbers(query) => {
+                (ScanOperator::Aggregate(SampleAggregator::new(query, view.shard)?), one(&query.logs)?)
+            }
+            ShardOperation::Offsets(query) => {
+                (ScanOperator::Collect(offset_collector(query)?), query.logs.as_ref().map_or(Ok(vec![]), one)?)
+            }
             ShardOperation::Overview(want) => overview_operator(want, request.tenant_label)?,
             ShardOperation::Streams(query) => {
                 let selectors = query.selectors.iter().map(|matchers| StreamPattern::new(matchers));
-                (ScanOperator::List(LabelLister::new(query, request.tenant_label)), selectors.collect::<Result<_, _>>()?)
+                (
+                    ScanOperator::List(LabelLister::new(query, request.tenant_label)),
+                    selectors.collect::<Result<_, _>>()?,
+                )
             }
         };
         let (shard, end, chunks) = (view.shard, view.end, VecDeque::new());
@@ -363,7 +384,8 @@ impl Scan {
     /// Same as [`Scan::step`], or `QueryError::Cancelled` if `control` stops the scan.
     pub fn step_with(&mut self, control: ScanControlFn<'_>) -> Result<bool, QueryError> {
         if let Some((chunk, left)) = self.paused.take() {
-            let left = self.operator.resume(&Self::open(self.shard, &mut self.stream_filter, &chunk)?, left, control)?;
+            let left =
+                self.operator.resume(&Self::open(self.shard, &mut self.stream_filter, &chunk)?, left, control)?;
             return Ok(self.finish_step(chunk, left));
         }
         let Some(chunk) = self.chunks.pop_front() else { return Ok(false) };
@@ -382,8 +404,10 @@ impl Scan {
         if let ScanOperator::Overview(scanner) = &mut self.operator
             && !chunk.source.is_lost()
         {
-            let streams =
-                chunk.source.streams().map(|stream| (self.stream_filter.as_queried(stream), self.stream_filter.visible_from(stream)));
+            let streams = chunk
+                .source
+                .streams()
+                .map(|stream| (self.stream_filter.as_queried(stream), self.stream_filter.visible_from(stream)));
             if scanner.add_from_summary(&chunk.span, streams) {
                 return Ok(!self.chunks.is_empty());
             }
@@ -412,7 +436,11 @@ impl Scan {
         Ok(self.finish_step(chunk, taken.remaining))
     }
 
-    fn open<'a>(shard: ShardId, wants: &mut StreamFilter, chunk: &'a PendingChunk) -> Result<OpenChunk<'a>, QueryError> {
+    fn open<'a>(
+        shard: ShardId,
+        wants: &mut StreamFilter,
+        chunk: &'a PendingChunk,
+    ) -> Result<OpenChunk<'a>, QueryError> {
         let (source, records) = (&chunk.source, chunk.source.open(shard)?);
         let visible_from = records.streams().iter().map(|stream| wants.visible_from(stream)).collect();
         Ok(OpenChunk { shard, source, span: chunk.span, records: wants.records_as_queried(records), visible_from })
@@ -427,7 +455,9 @@ impl Scan {
     fn record_stats(&mut self, chunk: &PendingChunk, records: u64) {
         let bytes = chunk.span.raw_bytes;
         let chunks = match &chunk.source {
-            ChunkSource::Head(_) => ScanStats { head_records: records, head_bytes: bytes, head_chunks: 1, ..ScanStats::default() },
+            ChunkSource::Head(_) => {
+                ScanStats { head_records: records, head_bytes: bytes, head_chunks: 1, ..ScanStats::default() }
+            }
             ChunkSource::Sealed(position) => ScanStats { compressed: position.len() as u64, ..ScanStats::default() },
         };
         self.stats.add(&ScanStats { records, bytes, chunks: 1, ..chunks });
@@ -441,7 +471,9 @@ impl Scan {
             ScanOperator::Aggregate(sampler) => PartialData::Folds(sampler.finish()),
             ScanOperator::List(lister) => lister.finish(),
             ScanOperator::Overview(scanner) => PartialData::Overview(scanner.finish()),
-            ScanOperator::DetectFields(collector, fields) => PartialData::Overview(PartialOverview::Fields(detect_fields(collector, fields))),
+            ScanOperator::DetectFields(collector, fields) => {
+                PartialData::Overview(PartialOverview::Fields(detect_fields(collector, fields)))
+            }
         };
         let Self { shard, stats, pruning, .. } = self;
         PartialResult { shard, end: self.end.0, seen: stats, weighed: pruning, made: ShardReadInfo::default(), found }

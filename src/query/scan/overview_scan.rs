@@ -6,17 +6,17 @@ use std::ops::Range;
 
 use millpond_base::label::Labels;
 use millpond_base::limits::QUERY_BYTES_MAX;
-use millpond_block::selection::RowSelection;
 use millpond_block::records::RecordReader;
 use millpond_block::rows::{Projection, Rows, Stream, Summary};
-use millpond_block::{TemplateGroup, BlockError, LineClassifier, GroupVisitor, FieldClassifier, VariableSpan};
+use millpond_block::selection::RowSelection;
+use millpond_block::{BlockError, FieldClassifier, GroupVisitor, LineClassifier, TemplateGroup, VariableSpan};
 
 use super::IsCancelledFn;
 use super::chunk::OpenChunk;
 use crate::error::QueryError;
 use crate::overview::PartialOverview;
 use crate::overview::patterns::{PatternMiner, PatternsQuery};
-use crate::overview::volume::{VolumeAmount, VolumeAccumulator, VolumeBy, VolumeQuery};
+use crate::overview::volume::{VolumeAccumulator, VolumeAmount, VolumeBy, VolumeQuery};
 
 /// The metadata field that holds a record's log level.
 const LEVEL: &str = "detected_level";
@@ -88,9 +88,10 @@ impl OverviewScanner {
         let (start, end) = self.time();
         let picked = chunk.select_rows(&(start..=end - 1))?;
         let (seen, held) = match self {
-            Self::Volume { query, tenant_label, volume } => {
-                (add_volume(query, *tenant_label, volume, &chunk.decode_rows(&picked, Projection::ALL)?), volume.bytes())
-            }
+            Self::Volume { query, tenant_label, volume } => (
+                add_volume(query, *tenant_label, volume, &chunk.decode_rows(&picked, Projection::ALL)?),
+                volume.bytes(),
+            ),
             Self::Patterns(_, miner) => {
                 let is_done = chunk.with_location(mine_templates(miner, &chunk.records, &picked, stopped))?;
                 // After a cancellation the counts are incomplete.
@@ -150,7 +151,12 @@ fn mine_lines(miner: &mut PatternMiner, rows: &Rows, stopped: IsCancelledFn<'_>)
 }
 
 /// Mines patterns per line template. Returns false without counting for a head batch, which has no templates.
-fn mine_templates(miner: &mut PatternMiner, records: &RecordReader, rows: &RowSelection, stopped: IsCancelledFn<'_>) -> Result<bool, BlockError> {
+fn mine_templates(
+    miner: &mut PatternMiner,
+    records: &RecordReader,
+    rows: &RowSelection,
+    stopped: IsCancelledFn<'_>,
+) -> Result<bool, BlockError> {
     if rows.is_empty() || !records.is_time_sorted() {
         return Ok(rows.is_empty());
     }

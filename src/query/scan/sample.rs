@@ -6,18 +6,18 @@ use std::collections::btree_map::Entry;
 use millpond_base::id::ShardId;
 use millpond_base::label::Labels;
 use millpond_base::limits::{QUERY_BYTES_MAX, QUERY_NUMBERS_MAX};
-use millpond_block::selection::RowSelection;
 use millpond_block::rows::{Projection, Rows, Summary};
+use millpond_block::selection::RowSelection;
 
 use super::chunk::OpenChunk;
 use super::count::{keeps, labels_bytes};
-use super::{ScanControl, ScanControlFn, ChunkProgress};
+use super::{ChunkProgress, ScanControl, ScanControlFn};
 use crate::ast::{Grouping, LabelSource, Stage};
 use crate::error::QueryError;
 use crate::partial::{FoldSeries, pairs};
-use crate::pipeline::{PipelineErrorKind, RecordLabels, Pipeline, ProcessedRecord, PipelineInput, CompiledUnwrap};
-use crate::plan::{UnwrapQuery, EvalPoints};
-use crate::range::{Fold, Folds, FoldKind, PointRange, Sample, run};
+use crate::pipeline::{CompiledUnwrap, Pipeline, PipelineErrorKind, PipelineInput, ProcessedRecord, RecordLabels};
+use crate::plan::{EvalPoints, UnwrapQuery};
+use crate::range::{Fold, FoldKind, Folds, PointRange, Sample, run};
 
 /// Returns true if any stage needs the line.
 pub(super) fn needs_lines(stages: &[Stage]) -> bool {
@@ -56,7 +56,8 @@ pub(super) fn process(
         metadata.clear();
         metadata.extend(rows.metadata(row));
         let line = if lines { rows.line(row) } else { "" };
-        let record = PipelineInput { timestamp: rows.timestamp(row), line, labels: rows.stream(row), metadata: &metadata };
+        let record =
+            PipelineInput { timestamp: rows.timestamp(row), line, labels: rows.stream(row), metadata: &metadata };
         if let Some(processed) = pipeline.run(&record) {
             each(row, run, processed)?;
         }
@@ -82,7 +83,9 @@ pub(super) fn skip_rows(mut rows: RowSelection, done: usize) -> RowSelection {
 pub(super) fn series_of(fields: &RecordLabels<'_>, grouping: Option<&Grouping>) -> Result<Labels, QueryError> {
     let has_all = |names: &[String]| names.iter().all(|name| fields.get(name).is_some());
     let has_group_labels = matches!(grouping, Some(Grouping::By(names)) if has_all(names));
-    if let Some(error) = fields.error().filter(|error| !has_group_labels || *error == PipelineErrorKind::Sample.as_str()) {
+    if let Some(error) =
+        fields.error().filter(|error| !has_group_labels || *error == PipelineErrorKind::Sample.as_str())
+    {
         return Err(QueryError::Pipeline { error: error.to_owned(), series: fields.to_labels().to_string() });
     }
     let kept = fields.iter().filter(|(name, ..)| grouping.is_none_or(|grouping| keeps(grouping, name)));
@@ -134,7 +137,11 @@ impl SampleAggregator {
     }
 
     /// Aggregates the matching records of a chunk.
-    pub(super) fn read(&mut self, chunk: &OpenChunk<'_>, control: ScanControlFn<'_>) -> Result<ChunkProgress, QueryError> {
+    pub(super) fn read(
+        &mut self,
+        chunk: &OpenChunk<'_>,
+        control: ScanControlFn<'_>,
+    ) -> Result<ChunkProgress, QueryError> {
         let mut rows = chunk.select_rows(&self.points.covered_range(self.window))?;
         let matched = rows.len() as u64;
         chunk.apply_line_filters(&self.pipeline, &mut rows)?;
@@ -143,7 +150,12 @@ impl SampleAggregator {
     }
 
     /// Aggregates rows that passed the leading filters. Returns the rows that are still unprocessed.
-    pub(super) fn process_rows(&mut self, chunk: &OpenChunk<'_>, rows: RowSelection, control: ScanControlFn<'_>) -> Result<RowSelection, QueryError> {
+    pub(super) fn process_rows(
+        &mut self,
+        chunk: &OpenChunk<'_>,
+        rows: RowSelection,
+        control: ScanControlFn<'_>,
+    ) -> Result<RowSelection, QueryError> {
         if rows.is_empty() {
             return Ok(rows);
         }
@@ -155,30 +167,31 @@ impl SampleAggregator {
     fn fold(&mut self, rows: &Rows, control: ScanControlFn<'_>) -> Result<usize, QueryError> {
         let Self { pipeline, unwrap, series, bytes, numbers, .. } = self;
         let run = |timestamp| run(self.points, self.window, timestamp);
-        let done = process(pipeline, rows, self.lines, run, control, |row, run, ProcessedRecord { mut fields, .. }| {
-            let Some(value) = unwrap.read(&mut fields, self.grouping.as_ref()) else { return Ok(()) };
-            let labels = series_of(&fields, self.grouping.as_ref())?;
-            let (timestamp, offset) = (rows.timestamp(row), rows.offset(row));
-            let sample = Sample { timestamp, shard: self.shard.0, offset, value };
-            let folds = series.entry(labels).or_insert_with_key(|labels| {
-                *bytes += labels_bytes(labels);
-                Folds::new()
-            });
-            match folds.entry(run) {
-                Entry::Occupied(mut held) => {
-                    let (before, counted) = (held.get().bytes(), held.get().buffered_samples());
-                    held.get_mut().add(sample);
-                    *bytes += held.get().bytes().saturating_sub(before);
-                    *numbers += held.get().buffered_samples() - counted;
+        let done =
+            process(pipeline, rows, self.lines, run, control, |row, run, ProcessedRecord { mut fields, .. }| {
+                let Some(value) = unwrap.read(&mut fields, self.grouping.as_ref()) else { return Ok(()) };
+                let labels = series_of(&fields, self.grouping.as_ref())?;
+                let (timestamp, offset) = (rows.timestamp(row), rows.offset(row));
+                let sample = Sample { timestamp, shard: self.shard.0, offset, value };
+                let folds = series.entry(labels).or_insert_with_key(|labels| {
+                    *bytes += labels_bytes(labels);
+                    Folds::new()
+                });
+                match folds.entry(run) {
+                    Entry::Occupied(mut held) => {
+                        let (before, counted) = (held.get().bytes(), held.get().buffered_samples());
+                        held.get_mut().add(sample);
+                        *bytes += held.get().bytes().saturating_sub(before);
+                        *numbers += held.get().buffered_samples() - counted;
+                    }
+                    Entry::Vacant(entry) => {
+                        let fold = entry.insert(Fold::new(self.fold_kind, sample));
+                        *bytes += fold.bytes();
+                        *numbers += fold.buffered_samples();
+                    }
                 }
-                Entry::Vacant(entry) => {
-                    let fold = entry.insert(Fold::new(self.fold_kind, sample));
-                    *bytes += fold.bytes();
-                    *numbers += fold.buffered_samples();
-                }
-            }
-            Ok(())
-        })?;
+                Ok(())
+            })?;
         if self.numbers > QUERY_NUMBERS_MAX {
             return Err(QueryError::TooManyNumbers { max: QUERY_NUMBERS_MAX });
         }

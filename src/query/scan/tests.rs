@@ -1,28 +1,28 @@
 //! Tests scans of heads and segments against a naive reference implementation.
 
-mod restricted;
-mod reference;
 mod fixtures;
+mod reference;
+mod restricted;
 
-use millpond_base::id::{Index, IdempotencyKey as RequestKey, Term};
+use fixtures::*;
+use millpond_base::id::{IdempotencyKey as RequestKey, Index, Term};
 use millpond_base::label::Labels;
 use millpond_base::record::{Record, StreamRecords};
 use millpond_base::retention::HiddenRecords;
 use millpond_block::l0;
 use millpond_block::minutes::MINUTE;
-use millpond_shard::{ShardApplyResult, Command, SealJob, Shard, ShardError, ShardOptions, SubBatch};
+use millpond_shard::{Command, SealJob, Shard, ShardApplyResult, ShardError, ShardOptions, SubBatch};
 use millpond_storage::lossy::LossyDisk;
 use millpond_storage::segment::SegmentWriter;
-use reference::*;
 use proptest::prelude::*;
-use fixtures::*;
+use reference::*;
 
 use super::*;
 use crate::ast::{
-    Expr, FilterOp, LabelSelection, LabelFilter, LabelFormat, LabelSource, LineFilter, LogExpr, MatchOp, Matcher,
-    MetricExpr, FilterOperand, Stage,
+    Expr, FilterOp, FilterOperand, LabelFilter, LabelFormat, LabelSelection, LabelSource, LineFilter, LogExpr, MatchOp,
+    Matcher, MetricExpr, Stage,
 };
-use crate::merge::{ResultRecord, ResultMerger, ResultData, records};
+use crate::merge::{ResultData, ResultMerger, ResultRecord, records};
 use crate::overview::{FieldParameters, OverviewResult, VolumeParameters};
 use crate::plan::{Query, RangeParameters, StreamsQuery, StreamsResultKind};
 
@@ -474,7 +474,11 @@ fn another_tenant_sees_nothing() {
     let request = |tenant: &str| ShardRequest { tenant: Some(tenant.into()), ..offsets(query.clone()) };
     let found = |tenant| match run_scan(&request(tenant), &world.view).found {
         PartialData::Records(found) => found.records.len(),
-        PartialData::Counts(_) | PartialData::Folds(_) | PartialData::Texts(_) | PartialData::Series(_) | PartialData::Overview(_) => {
+        PartialData::Counts(_)
+        | PartialData::Folds(_)
+        | PartialData::Texts(_)
+        | PartialData::Series(_)
+        | PartialData::Overview(_) => {
             panic!("expected records")
         }
     };
@@ -525,7 +529,12 @@ fn a_lost_segment_fails_only_the_queries_that_need_it() {
     assert_eq!(first(15, 100), Ok(1));
     let lost = first(5, 100).unwrap_err();
     assert!(matches!(&lost, QueryError::Damaged { range: Some(range), .. } if range.earliest == 10), "{lost}");
-    let listed = ShardOperation::Streams(StreamsQuery { want: StreamsResultKind::Series, selectors: Vec::new(), start: 0, end: 100 });
+    let listed = ShardOperation::Streams(StreamsQuery {
+        want: StreamsResultKind::Series,
+        selectors: Vec::new(),
+        start: 0,
+        end: 100,
+    });
     let mut scan =
         Scan::new(&ShardRequest { tenant: None, want: listed, hidden: Vec::new(), tenant_label: false }, &view)
             .unwrap();
@@ -534,8 +543,14 @@ fn a_lost_segment_fails_only_the_queries_that_need_it() {
 
 #[test]
 fn a_cancelled_scan_stops_at_the_next_record() {
-    let sent =
-        |timestamp| TestRecord { shard: 0, stream: 0, timestamp, line: "n=1".into(), level: None, seal: timestamp == 29 };
+    let sent = |timestamp| TestRecord {
+        shard: 0,
+        stream: 0,
+        timestamp,
+        line: "n=1".into(),
+        level: None,
+        seal: timestamp == 29,
+    };
     let ShardFixture { view, .. } = world(0, &[(0..30).map(sent).collect()]);
     let parameters = RangeParameters { end: 100, step: Some(10), ..Default::default() };
     for text in [

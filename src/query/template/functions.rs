@@ -205,7 +205,11 @@ fn compared<'r>(
     at: (usize, usize),
 ) -> Result<bool, TemplateErrorKind> {
     let (left, right) = (&call.args[at.0], &call.args[at.1]);
-    compare(left, right).ok_or(TemplateErrorKind::Incomparable { name: call.name, left: left.kind(), right: right.kind() })
+    compare(left, right).ok_or(TemplateErrorKind::Incomparable {
+        name: call.name,
+        left: left.kind(),
+        right: right.kind(),
+    })
 }
 
 /// Returns true if the first argument equals any of the others.
@@ -248,7 +252,12 @@ fn len<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, Templat
         TemplateValue::Text(text) => text.len(),
         TemplateValue::List(list) => list.len(),
         TemplateValue::Map(map) => map.len(),
-        TemplateValue::Nil | TemplateValue::Bool(_) | TemplateValue::Int(_) | TemplateValue::Float(_) | TemplateValue::Time(_) | TemplateValue::Labels => {
+        TemplateValue::Nil
+        | TemplateValue::Bool(_)
+        | TemplateValue::Int(_)
+        | TemplateValue::Float(_)
+        | TemplateValue::Time(_)
+        | TemplateValue::Labels => {
             return Err(call.mismatch(0, "string, list or map"));
         }
     };
@@ -268,8 +277,17 @@ fn index<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, Templ
             TemplateValue::List(list) => list[position(list.len())?].clone(),
             TemplateValue::Text(text) => TemplateValue::Int(i64::from(text.as_bytes()[position(text.len())?])),
             TemplateValue::Map(map) => map.get(call.text(at)?).cloned().unwrap_or(TemplateValue::Nil),
-            TemplateValue::Nil | TemplateValue::Bool(_) | TemplateValue::Int(_) | TemplateValue::Float(_) | TemplateValue::Time(_) | TemplateValue::Labels => {
-                return Err(TemplateErrorKind::Type { name: call.name, expected: "list, string or map", found: found.kind() });
+            TemplateValue::Nil
+            | TemplateValue::Bool(_)
+            | TemplateValue::Int(_)
+            | TemplateValue::Float(_)
+            | TemplateValue::Time(_)
+            | TemplateValue::Labels => {
+                return Err(TemplateErrorKind::Type {
+                    name: call.name,
+                    expected: "list, string or map",
+                    found: found.kind(),
+                });
             }
         };
     }

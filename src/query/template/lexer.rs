@@ -1,6 +1,6 @@
 //! The template lexer, which splits a template into literal text and the tokens between `{{` and `}}`.
 
-use super::error::{TemplateErrorKind, TemplateError};
+use super::error::{TemplateError, TemplateErrorKind};
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum TemplateToken {
@@ -142,7 +142,9 @@ impl<'a> TemplateLexer<'a> {
             (rest[from..from + length].to_owned(), from + length)
         };
         match c {
-            c if WHITESPACE.contains(&c) => self.push(TemplateToken::Whitespace, rest.len() - rest.trim_start_matches(WHITESPACE).len()),
+            c if WHITESPACE.contains(&c) => {
+                self.push(TemplateToken::Whitespace, rest.len() - rest.trim_start_matches(WHITESPACE).len())
+            }
             '"' | '`' | '\'' => return self.quoted(c),
             '$' => {
                 let (name, length) = name(1);
@@ -177,7 +179,8 @@ impl<'a> TemplateLexer<'a> {
             !(sign || c.is_alphanumeric() || matches!(c, '.' | '_'))
         });
         let word = &rest[..end.unwrap_or(rest.len())];
-        let token = super::number::literal(word).ok_or_else(|| self.error(TemplateErrorKind::Number(word.to_owned())))?;
+        let token =
+            super::number::literal(word).ok_or_else(|| self.error(TemplateErrorKind::Number(word.to_owned())))?;
         self.push(token, word.len());
         Ok(())
     }
@@ -194,13 +197,15 @@ impl<'a> TemplateLexer<'a> {
                 Some('\n') if !raw => return Err(open),
                 Some(c) if c == quote => break,
                 Some('\\') if !raw => {
-                    escape(&mut rest, &mut bytes).ok_or(TemplateError { at: start, cause: TemplateErrorKind::Escape })?;
+                    escape(&mut rest, &mut bytes)
+                        .ok_or(TemplateError { at: start, cause: TemplateErrorKind::Escape })?;
                 }
                 Some(c) => bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
             }
         }
         let length = self.rest().len() - rest.as_str().len();
-        let text = String::from_utf8(bytes).map_err(|_| TemplateError { at: start, cause: TemplateErrorKind::Escape })?;
+        let text =
+            String::from_utf8(bytes).map_err(|_| TemplateError { at: start, cause: TemplateErrorKind::Escape })?;
         if quote != '\'' {
             self.push(TemplateToken::Quoted(text), length);
             return Ok(());

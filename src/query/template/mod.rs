@@ -17,7 +17,7 @@ mod strings;
 mod tests;
 mod value;
 
-pub use error::{TemplateErrorKind, TemplateError};
+pub use error::{TemplateError, TemplateErrorKind};
 
 /// The record that a template is rendered for.
 #[derive(Clone, Copy)]

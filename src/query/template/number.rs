@@ -107,7 +107,11 @@ pub(super) fn to_int(value: &TemplateValue<'_>) -> i64 {
             let whole = text.split_once('.').filter(|(_, rest)| rest.bytes().all(|byte| byte.is_ascii_digit()));
             integer(whole.map_or(text.as_ref(), |(whole, _)| whole), false).unwrap_or(0)
         }
-        TemplateValue::Nil | TemplateValue::Time(_) | TemplateValue::List(_) | TemplateValue::Map(_) | TemplateValue::Labels => 0,
+        TemplateValue::Nil
+        | TemplateValue::Time(_)
+        | TemplateValue::List(_)
+        | TemplateValue::Map(_)
+        | TemplateValue::Labels => 0,
     }
 }
 
@@ -118,7 +122,11 @@ pub(super) fn to_float(value: &TemplateValue<'_>) -> f64 {
         TemplateValue::Float(value) => *value,
         TemplateValue::Bool(value) => f64::from(u8::from(*value)),
         TemplateValue::Text(text) => text.parse().unwrap_or(0.0),
-        TemplateValue::Nil | TemplateValue::Time(_) | TemplateValue::List(_) | TemplateValue::Map(_) | TemplateValue::Labels => 0.0,
+        TemplateValue::Nil
+        | TemplateValue::Time(_)
+        | TemplateValue::List(_)
+        | TemplateValue::Map(_)
+        | TemplateValue::Labels => 0.0,
     }
 }
 
@@ -128,7 +136,10 @@ fn ints(call: &FunctionCall<'_, '_>, mut join: impl FnMut(i64, i64) -> Option<i6
     numbers.try_fold(first, |left, right| join(left, right).ok_or(TemplateErrorKind::DivisionByZero(call.name)))
 }
 
-fn floats(call: &FunctionCall<'_, '_>, mut join: impl FnMut(f64, f64) -> Option<f64>) -> Result<f64, TemplateErrorKind> {
+fn floats(
+    call: &FunctionCall<'_, '_>,
+    mut join: impl FnMut(f64, f64) -> Option<f64>,
+) -> Result<f64, TemplateErrorKind> {
     let mut numbers = call.args.iter().map(to_float);
     let first = numbers.next().unwrap_or(0.0);
     numbers.try_fold(first, |left, right| join(left, right).ok_or(TemplateErrorKind::DivisionByZero(call.name)))
@@ -171,15 +182,18 @@ pub(super) fn minf<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<
 }
 
 pub(super) fn addf<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
-    floats(call, |left, right| Some(decimal(left, right, Decimal::add).unwrap_or(left + right))).map(TemplateValue::Float)
+    floats(call, |left, right| Some(decimal(left, right, Decimal::add).unwrap_or(left + right)))
+        .map(TemplateValue::Float)
 }
 
 pub(super) fn subf<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
-    floats(call, |left, right| Some(decimal(left, -right, Decimal::add).unwrap_or(left - right))).map(TemplateValue::Float)
+    floats(call, |left, right| Some(decimal(left, -right, Decimal::add).unwrap_or(left - right)))
+        .map(TemplateValue::Float)
 }
 
 pub(super) fn mulf<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
-    floats(call, |left, right| Some(decimal(left, right, Decimal::mul).unwrap_or(left * right))).map(TemplateValue::Float)
+    floats(call, |left, right| Some(decimal(left, right, Decimal::mul).unwrap_or(left * right)))
+        .map(TemplateValue::Float)
 }
 
 pub(super) fn divf<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {

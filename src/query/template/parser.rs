@@ -5,7 +5,7 @@
 use millpond_base::limits::{QUERY_REGEXES_MAX, TEMPLATE_DEPTH_MAX};
 use regex_automata::meta::Regex;
 
-use super::error::{TemplateErrorKind, TemplateError};
+use super::error::{TemplateError, TemplateErrorKind};
 use super::functions::{self, TemplateFunction};
 use super::lexer::{self, TemplateToken};
 use crate::error::{ParseCause, QueryError};
@@ -121,13 +121,24 @@ struct TemplateParser {
 
 pub(super) fn parse(text: &str) -> Result<TemplateTree, TemplateError> {
     let tokens = lexer::tokens(text)?;
-    let mut parser =
-        TemplateParser { tokens, at: 0, variables: vec![String::new()], variables_max: 1, regexes: 0, depth: 0, loops: 0 };
+    let mut parser = TemplateParser {
+        tokens,
+        at: 0,
+        variables: vec![String::new()],
+        variables_max: 1,
+        regexes: 0,
+        depth: 0,
+        loops: 0,
+    };
     let (nodes, stop, at) = parser.nodes()?;
     match stop {
-        BlockTerminator::EndOfInput => Ok(TemplateTree { nodes, variables: parser.variables_max, regexes: parser.regexes }),
+        BlockTerminator::EndOfInput => {
+            Ok(TemplateTree { nodes, variables: parser.variables_max, regexes: parser.regexes })
+        }
         BlockTerminator::End => Err(unexpected(at, "the end of the template", &TemplateToken::Name("end".into()))),
-        BlockTerminator::Else { .. } => Err(unexpected(at, "the end of the template", &TemplateToken::Name("else".into()))),
+        BlockTerminator::Else { .. } => {
+            Err(unexpected(at, "the end of the template", &TemplateToken::Name("else".into())))
+        }
     }
 }
 
@@ -144,9 +155,10 @@ fn check_depth(depth: usize, at: usize) -> Result<(), TemplateError> {
 fn expr(at: usize, kind: TemplateExprKind) -> Result<TemplateExpr, TemplateError> {
     let depth = match &kind {
         TemplateExprKind::Field(of, _) => of.depth + 1,
-        TemplateExprKind::Call(_, args) | TemplateExprKind::And(args) | TemplateExprKind::Or(args) | TemplateExprKind::Regex(_, _, args) => {
-            args.iter().map(|arg| arg.depth).max().unwrap_or(0) + 1
-        }
+        TemplateExprKind::Call(_, args)
+        | TemplateExprKind::And(args)
+        | TemplateExprKind::Or(args)
+        | TemplateExprKind::Regex(_, _, args) => args.iter().map(|arg| arg.depth).max().unwrap_or(0) + 1,
         TemplateExprKind::Nil
         | TemplateExprKind::Bool(_)
         | TemplateExprKind::Int(_)
@@ -280,7 +292,8 @@ impl TemplateParser {
 
     /// Returns the next four non-whitespace tokens, which is enough to recognize an assignment.
     fn lookahead(&self) -> Vec<(&TemplateToken, usize)> {
-        let words = self.tokens[self.at..].iter().enumerate().filter(|(_, (token, _))| *token != TemplateToken::Whitespace);
+        let words =
+            self.tokens[self.at..].iter().enumerate().filter(|(_, (token, _))| *token != TemplateToken::Whitespace);
         words.take(4).map(|(at, (token, _))| (token, self.at + at)).collect()
     }
 
@@ -461,7 +474,12 @@ impl TemplateParser {
                 self.next();
                 inner.kind
             }
-            TemplateToken::Text(_) | TemplateToken::Open | TemplateToken::Close | TemplateToken::Whitespace | TemplateToken::Symbol(_) | TemplateToken::End => {
+            TemplateToken::Text(_)
+            | TemplateToken::Open
+            | TemplateToken::Close
+            | TemplateToken::Whitespace
+            | TemplateToken::Symbol(_)
+            | TemplateToken::End => {
                 return Err(unexpected(at, "a value", &token));
             }
         };
@@ -513,7 +531,8 @@ impl TemplateParser {
             "call" => return Err(TemplateError { at, cause: TemplateErrorKind::Unsupported("call") }),
             name => {
                 let function = functions::lookup(name);
-                let function = function.ok_or_else(|| TemplateError { at, cause: TemplateErrorKind::Function(name.to_owned()) })?;
+                let function = function
+                    .ok_or_else(|| TemplateError { at, cause: TemplateErrorKind::Function(name.to_owned()) })?;
                 fits(function.name, function.min_args, function.max_args, function.describe_arity())?;
                 TemplateExprKind::Call(function, args)
             }
@@ -522,7 +541,12 @@ impl TemplateParser {
     }
 
     /// Parses a call to a regex function. The regex must be a string literal.
-    fn regex(&mut self, name: &'static str, usage: RegexUse, mut args: Vec<TemplateExpr>) -> Result<TemplateExprKind, TemplateError> {
+    fn regex(
+        &mut self,
+        name: &'static str,
+        usage: RegexUse,
+        mut args: Vec<TemplateExpr>,
+    ) -> Result<TemplateExprKind, TemplateError> {
         let first = args.remove(0);
         let TemplateExprKind::Text(text) = first.kind else {
             return Err(TemplateError { at: first.at, cause: TemplateErrorKind::RegexNotLiteral(name) });

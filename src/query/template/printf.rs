@@ -52,7 +52,8 @@ struct Printer<'c, 'r> {
 
 /// `printf format values..`
 pub(super) fn printf<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
-    let mut printer = Printer { values: &call.args[1..], next: 0, has_explicit_index: false, out: TemplateOutput::default() };
+    let mut printer =
+        Printer { values: &call.args[1..], next: 0, has_explicit_index: false, out: TemplateOutput::default() };
     let mut rest = call.text(0)?;
     while let Some(start) = rest.find('%') {
         printer.out.push(&rest[..start])?;
@@ -186,7 +187,11 @@ impl<'c, 'r> Printer<'c, 'r> {
             }
             (TemplateValue::Float(number), 'v' | 'g' | 'G' | 'e' | 'E' | 'f' | 'F') => self.float(verb, flags, *number),
             (TemplateValue::Text(text), 's' | 'v' | 'q' | 'x' | 'X') => self.text(verb, flags, text),
-            (TemplateValue::Time(_) | TemplateValue::List(_) | TemplateValue::Map(_) | TemplateValue::Labels, 's' | 'v') | (TemplateValue::Nil, 'v') => {
+            (
+                TemplateValue::Time(_) | TemplateValue::List(_) | TemplateValue::Map(_) | TemplateValue::Labels,
+                's' | 'v',
+            )
+            | (TemplateValue::Nil, 'v') => {
                 let mut inner = TemplateOutput::default();
                 value.write_default(&mut inner)?;
                 self.pad(&inner.0, flags)
@@ -210,7 +215,13 @@ impl<'c, 'r> Printer<'c, 'r> {
     }
 
     /// Writes a number. Zero padding goes between the sign and the digits.
-    fn number(&mut self, negative: bool, digits: &str, flags: FormatFlags, zeros: bool) -> Result<(), TemplateErrorKind> {
+    fn number(
+        &mut self,
+        negative: bool,
+        digits: &str,
+        flags: FormatFlags,
+        zeros: bool,
+    ) -> Result<(), TemplateErrorKind> {
         let sign = match (negative, flags.plus, flags.space) {
             (true, _, _) => "-",
             (false, true, _) => "+",

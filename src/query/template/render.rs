@@ -7,9 +7,9 @@ use regex_automata::util::captures::Captures;
 
 use super::TemplateContext;
 use super::dates::TemplateTime;
-use super::error::{TemplateErrorKind, TemplateError};
+use super::error::{TemplateError, TemplateErrorKind};
 use super::functions::{FunctionCall, text as text_of};
-use super::parser::{ConditionalArm, TemplateExpr, TemplateExprKind, TemplateNode, RegexUse, TemplateTree};
+use super::parser::{ConditionalArm, RegexUse, TemplateExpr, TemplateExprKind, TemplateNode, TemplateTree};
 use super::value::{TemplateOutput, TemplateValue, WorkAllowance};
 
 /// The control flow after a node.
@@ -31,7 +31,13 @@ struct Renderer<'r, 'a> {
 pub(super) fn render<'r>(tree: &'r TemplateTree, context: &'r TemplateContext<'_>) -> Result<String, TemplateError> {
     let mut variables = vec![TemplateValue::Nil; tree.variables];
     variables[0] = TemplateValue::Labels;
-    let mut run = Renderer { context, variables, dot: TemplateValue::Labels, out: TemplateOutput::default(), work: WorkAllowance::new() };
+    let mut run = Renderer {
+        context,
+        variables,
+        dot: TemplateValue::Labels,
+        out: TemplateOutput::default(),
+        work: WorkAllowance::new(),
+    };
     run.nodes(&tree.nodes)?;
     Ok(run.out.0)
 }
@@ -58,15 +64,24 @@ impl<'r, 'a: 'r> Renderer<'r, 'a> {
                 value.write(&mut self.out).map_err(|cause| TemplateError { at: expr.at, cause })?;
             }
             TemplateNode::Set(variable, expr) => self.variables[*variable] = self.value(expr)?,
-            TemplateNode::Conditional { changes_dot, arms, otherwise } => return self.conditional(*changes_dot, arms, otherwise),
-            TemplateNode::Range { of, key, value, body, otherwise } => return self.range(of, (*key, *value), body, otherwise),
+            TemplateNode::Conditional { changes_dot, arms, otherwise } => {
+                return self.conditional(*changes_dot, arms, otherwise);
+            }
+            TemplateNode::Range { of, key, value, body, otherwise } => {
+                return self.range(of, (*key, *value), body, otherwise);
+            }
             TemplateNode::Break => return Ok(LoopFlow::Break),
             TemplateNode::Continue => return Ok(LoopFlow::Continue),
         }
         Ok(LoopFlow::Next)
     }
 
-    fn conditional(&mut self, changes_dot: bool, arms: &'r [ConditionalArm], otherwise: &'r [TemplateNode]) -> Result<LoopFlow, TemplateError> {
+    fn conditional(
+        &mut self,
+        changes_dot: bool,
+        arms: &'r [ConditionalArm],
+        otherwise: &'r [TemplateNode],
+    ) -> Result<LoopFlow, TemplateError> {
         for arm in arms {
             let value = self.value(&arm.test)?;
             let holds = value.is_true();
@@ -99,7 +114,11 @@ impl<'r, 'a: 'r> Renderer<'r, 'a> {
             TemplateValue::Map(map) => map.len(),
             TemplateValue::Int(count) => usize::try_from(*count).unwrap_or(0),
             TemplateValue::Nil => 0,
-            TemplateValue::Bool(_) | TemplateValue::Float(_) | TemplateValue::Text(_) | TemplateValue::Time(_) | TemplateValue::Labels => {
+            TemplateValue::Bool(_)
+            | TemplateValue::Float(_)
+            | TemplateValue::Text(_)
+            | TemplateValue::Time(_)
+            | TemplateValue::Labels => {
                 let cause = TemplateErrorKind::Type { name: "range", expected: "list, map or int", found: over.kind() };
                 return Err(TemplateError { at: of.at, cause });
             }
@@ -164,7 +183,9 @@ impl<'r, 'a: 'r> Renderer<'r, 'a> {
                 self.regex(*usage, regex, &args).map_err(error_here)?
             }
         };
-        let fits = TemplateOutput::default().check_capacity(value.size()).and_then(|()| self.work.spend(WorkAllowance::STEP + value.size()));
+        let fits = TemplateOutput::default()
+            .check_capacity(value.size())
+            .and_then(|()| self.work.spend(WorkAllowance::STEP + value.size()));
         fits.map_err(error_here)?;
         Ok(value)
     }
@@ -200,7 +221,12 @@ impl<'r, 'a: 'r> Renderer<'r, 'a> {
         }
     }
 
-    fn regex(&mut self, usage: RegexUse, regex: &Regex, args: &[TemplateValue<'r>]) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+    fn regex(
+        &mut self,
+        usage: RegexUse,
+        regex: &Regex,
+        args: &[TemplateValue<'r>],
+    ) -> Result<TemplateValue<'r>, TemplateErrorKind> {
         let name = match usage {
             RegexUse::Count => "count",
             RegexUse::Replace => "regexReplaceAll",
@@ -237,7 +263,13 @@ fn replaced<'r>(
 
 /// Expands a replacement string: `$1`, `${1}`, `$name`, `${name}`, and `$$` for a dollar sign. The longest possible name is used, and an
 /// unknown name expands to nothing.
-fn expand(with: &str, regex: &Regex, captures: &Captures, text: &str, out: &mut TemplateOutput) -> Result<(), TemplateErrorKind> {
+fn expand(
+    with: &str,
+    regex: &Regex,
+    captures: &Captures,
+    text: &str,
+    out: &mut TemplateOutput,
+) -> Result<(), TemplateErrorKind> {
     let mut rest = with;
     while let Some(start) = rest.find('$') {
         out.push(&rest[..start])?;

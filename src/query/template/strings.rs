@@ -275,7 +275,10 @@ pub(super) fn urldecode<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateV
 }
 
 /// Applies `escape` to each character of the first argument.
-fn escaped<'r>(call: &FunctionCall<'_, 'r>, escape: fn(char) -> Option<Cow<'static, str>>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
+fn escaped<'r>(
+    call: &FunctionCall<'_, 'r>,
+    escape: fn(char) -> Option<Cow<'static, str>>,
+) -> Result<TemplateValue<'r>, TemplateErrorKind> {
     let mut text = TemplateOutput::default();
     call.args[0].write_default(&mut text)?;
     let mut out = TemplateOutput::default();

@@ -3,7 +3,7 @@
 use millpond_base::limits::{TEMPLATE_BYTES_MAX, TEMPLATE_DEPTH_MAX};
 use proptest::prelude::*;
 
-use super::{TemplateErrorKind, TemplateContext, Template, TemplateError};
+use super::{Template, TemplateContext, TemplateError, TemplateErrorKind};
 
 const LABELS: [(&str, &str); 16] = [
     ("a", "1"),
@@ -399,7 +399,10 @@ fn nesting_depth_and_regex_count_are_limited() {
     for (open, close) in [("{{ if true }}", "{{ end }}"), ("{{ range 1 }}", "{{ end }}")] {
         let nested = |depth: usize| format!("{}x{}", open.repeat(depth), close.repeat(depth));
         assert_eq!(rendered(&nested(TEMPLATE_DEPTH_MAX)).as_deref(), Ok("x"));
-        assert!(matches!(rendered(&nested(TEMPLATE_DEPTH_MAX + 1)).unwrap_err().cause, TemplateErrorKind::TooMany { .. }));
+        assert!(matches!(
+            rendered(&nested(TEMPLATE_DEPTH_MAX + 1)).unwrap_err().cause,
+            TemplateErrorKind::TooMany { .. }
+        ));
     }
     for deep in [
         format!("{{{{ {}1{} }}}}", "(".repeat(4_000), ")".repeat(4_000)),

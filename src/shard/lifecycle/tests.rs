@@ -72,8 +72,15 @@ impl Fixture {
             head_age_max: Duration::from_secs(60),
             idle_after: Duration::from_secs(10),
             idle_bytes_min: 100,
-            retention: Arc::new(retention::RetentionPolicy { age: Some(Duration::from_secs(1_000)), ..Default::default() }),
-            compaction: compaction::CompactionPolicy::new(compaction::CompactionThresholds { first: 32, full: 128, segments: 100 }, None, None),
+            retention: Arc::new(retention::RetentionPolicy {
+                age: Some(Duration::from_secs(1_000)),
+                ..Default::default()
+            }),
+            compaction: compaction::CompactionPolicy::new(
+                compaction::CompactionThresholds { first: 32, full: 128, segments: 100 },
+                None,
+                None,
+            ),
         };
         let progress = ReplicaProgress {
             is_leader: true,

@@ -3,9 +3,9 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::snapshot_transfer::tests::{seal, write_snapshot};
 use crate::lossy::LossyDisk;
 use crate::segment::SegmentWriter;
+use crate::snapshot_transfer::tests::{seal, write_snapshot};
 
 const SHARD: ShardId = ShardId(3);
 const INDEX: u64 = 40;
@@ -137,7 +137,9 @@ fn a_differently_encoded_segment_is_accepted_and_only_the_snapshot_is_rewritten(
     let ((disk, ours), (_, theirs)) = (replica(1, 1), replica(2, 2));
     let other = seal(&disk, SHARD, 1, &content(1, 2));
     assert_eq!(other, theirs[1]);
-    let OpenedSegment::Readable(segment) = open(&disk, SHARD, &ours[1]).unwrap() else { panic!("the segment is intact") };
+    let OpenedSegment::Readable(segment) = open(&disk, SHARD, &ours[1]).unwrap() else {
+        panic!("the segment is intact")
+    };
     assert_eq!(segment.meta(), &theirs[1]);
     let SegmentHealth::Reencoded(segment) = check_segment(&disk, SHARD, (ours[1].from, ours[1].to)).unwrap() else {
         panic!("the segment is only encoded differently")

@@ -25,9 +25,11 @@ use millpond_base::limits::{
 };
 use millpond_base::mutant;
 
-use super::plan::{LocalMatch, LocalFile, FileAction, PartialFile, FetchPlan, TargetFile};
+use super::plan::{FetchPlan, FileAction, LocalFile, LocalMatch, PartialFile, TargetFile};
 use super::wire::{ChunkRequest, SnapshotFile, SnapshotManifest};
-use crate::snapshot_transfer::{InstalledSnapshot, ReceivedSnapshot, InstallOutcome, LocalFiles, FileChecksum, PART_SUFFIX};
+use crate::snapshot_transfer::{
+    FileChecksum, InstallOutcome, InstalledSnapshot, LocalFiles, PART_SUFFIX, ReceivedSnapshot,
+};
 
 /// An input to a [`SnapshotTransfer`]. `ticket` identifies the effect that the event completes, and events with stale tickets are ignored. A `String`
 /// error is a disk error.
@@ -270,7 +272,9 @@ impl SnapshotTransfer {
         (self.local_files, self.parts) = (BTreeMap::new(), BTreeMap::new());
         for (name, bytes) in local.files {
             match name.strip_suffix(PART_SUFFIX) {
-                Some(name) => drop(self.parts.insert(name.to_owned(), PartialFile { bytes, source_hash: None, hash: None })),
+                Some(name) => {
+                    self.parts.insert(name.to_owned(), PartialFile { bytes, source_hash: None, hash: None });
+                }
                 None => drop(self.local_files.insert(name, LocalFile { bytes, hash: None })),
             }
         }
@@ -299,7 +303,8 @@ impl SnapshotTransfer {
                 assert!(duplicate.is_none(), "the chunk at offset {offset} was requested twice");
             }
             Ok(chunk_data) => {
-                let why = format!("node {} sent {} bytes instead of the requested {length}", plan.source, chunk_data.len());
+                let why =
+                    format!("node {} sent {} bytes instead of the requested {length}", plan.source, chunk_data.len());
                 self.fail(FetchFailure::Unusable(why));
             }
             Err(failure) => self.fail(failure),
@@ -456,7 +461,12 @@ impl SnapshotTransfer {
                 return;
             };
             let name = plan.name(target.file);
-            match target.next_action(self.local_files.get(&name), self.local_segments.get(&name), self.parts.get(&name), &name) {
+            match target.next_action(
+                self.local_files.get(&name),
+                self.local_segments.get(&name),
+                self.parts.get(&name),
+                &name,
+            ) {
                 FileAction::Nothing => {
                     let is_drained = self.calls.is_empty() && plan.received.is_empty();
                     assert!(is_drained, "{name} is complete, but some of its chunks are still pending");
@@ -494,7 +504,8 @@ impl SnapshotTransfer {
             && plan.requested - from < chunk * TRANSFER_CHUNKS_IN_FLIGHT as u64
         {
             let (offset, lease) = (plan.requested, plan.manifest.lease);
-            let length = u32::try_from(chunk.min(target.expected.bytes - offset)).expect("a chunk's length fits in u32");
+            let length =
+                u32::try_from(chunk.min(target.expected.bytes - offset)).expect("a chunk's length fits in u32");
             plan.requested += u64::from(length);
             self.tickets += 1;
             let (ticket, source) = (self.tickets, plan.source);

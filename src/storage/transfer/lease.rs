@@ -66,13 +66,21 @@ impl Leases {
         }
         self.last_number = self.last_number.wrapping_add(1);
         let segments = segments.iter().map(|meta| (meta.from, meta.to)).collect();
-        self.leases.insert(self.last_number, Lease { holder, purpose, shard, index, segments, until: now + TRANSFER_LEASE });
+        self.leases
+            .insert(self.last_number, Lease { holder, purpose, shard, index, segments, until: now + TRANSFER_LEASE });
         Some(self.last_number)
     }
 
     /// Renews a lease and returns the path of one of its files. Returns `None` if the lease has expired, belongs to another holder or
     /// shard, or does not cover the file.
-    pub fn renew(&mut self, now: Duration, holder: NodeId, number: u64, shard: ShardId, file: SnapshotFile) -> Option<String> {
+    pub fn renew(
+        &mut self,
+        now: Duration,
+        holder: NodeId,
+        number: u64,
+        shard: ShardId,
+        file: SnapshotFile,
+    ) -> Option<String> {
         let lease = self.leases.get_mut(&number)?;
         if lease.until <= now || (lease.holder, lease.shard) != (holder, shard) {
             return None;

@@ -9,14 +9,14 @@
 mod error;
 mod fetch;
 mod lease;
-mod rate_limiter;
 mod plan;
+mod rate_limiter;
 pub mod repair;
 #[cfg(test)]
 mod tests;
 pub mod wire;
 
 pub use error::TransferError;
-pub use fetch::{Effect, Event, FetchFailure, SnapshotTransfer, FetchProgress};
-pub use lease::{Leases, LeasePurpose};
+pub use fetch::{Effect, Event, FetchFailure, FetchProgress, SnapshotTransfer};
+pub use lease::{LeasePurpose, Leases};
 pub use rate_limiter::RateLimiter;

@@ -76,7 +76,8 @@ impl TargetFile {
             return Some(LocalMatch::Identical);
         }
         let own = own.filter(|own| self.digest == Some(own.digest));
-        own.filter(|own| found == FileChecksum { bytes: own.bytes, hash: own.hash }).map(|own| LocalMatch::Equivalent(*own))
+        own.filter(|own| found == FileChecksum { bytes: own.bytes, hash: own.hash })
+            .map(|own| LocalMatch::Equivalent(*own))
     }
 
     /// Returns the next action for the file `name`.
@@ -91,8 +92,9 @@ impl TargetFile {
             return FileAction::Nothing;
         }
         let same_records = own.filter(|own| self.digest == Some(own.digest));
-        let length_fits =
-            |local: &LocalFile| local.bytes == self.expected.bytes || same_records.is_some_and(|own| own.bytes == local.bytes);
+        let length_fits = |local: &LocalFile| {
+            local.bytes == self.expected.bytes || same_records.is_some_and(|own| own.bytes == local.bytes)
+        };
         if local.is_some_and(|local| local.hash.is_none() && length_fits(local)) {
             return FileAction::Checksum(name.to_owned());
         }
@@ -127,7 +129,11 @@ impl FetchPlan {
         }
         let meta = self.manifest.segments.get(at)?;
         let expected = FileChecksum { bytes: meta.bytes, hash: meta.hash };
-        Some(TargetFile { file: SnapshotFile::Segment { from: meta.from, to: meta.to }, expected, digest: Some(meta.digest) })
+        Some(TargetFile {
+            file: SnapshotFile::Segment { from: meta.from, to: meta.to },
+            expected,
+            digest: Some(meta.digest),
+        })
     }
 
     pub(super) fn name(&self, file: SnapshotFile) -> String {

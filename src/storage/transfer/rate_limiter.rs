@@ -27,7 +27,8 @@ impl RateLimiter {
     #[must_use]
     pub fn new(bytes_per_second: u64, burst_bytes: u64) -> Self {
         assert!(bytes_per_second > 0, "the rate must be greater than zero");
-        let mut limiter = Self { bytes_per_second, burst: Duration::ZERO, paid_until: Duration::ZERO, active_until: None };
+        let mut limiter =
+            Self { bytes_per_second, burst: Duration::ZERO, paid_until: Duration::ZERO, active_until: None };
         limiter.burst = limiter.cost(burst_bytes);
         limiter
     }

@@ -92,9 +92,15 @@ pub fn find(source: NodeId, manifest: &SnapshotManifest, wanted: &DamagedFile) -
 ///
 /// # Errors
 /// Returns a description of why the source has no replacement.
-pub fn replacements(source: NodeId, manifest: &SnapshotManifest, wanted: &DamagedFile) -> Result<Vec<Replacement>, String> {
+pub fn replacements(
+    source: NodeId,
+    manifest: &SnapshotManifest,
+    wanted: &DamagedFile,
+) -> Result<Vec<Replacement>, String> {
     let exact = find(source, manifest, wanted);
-    let (DamagedFile::Segment(own), Err(why)) = (wanted, &exact) else { return exact.map(|replacement| vec![replacement]) };
+    let (DamagedFile::Segment(own), Err(why)) = (wanted, &exact) else {
+        return exact.map(|replacement| vec![replacement]);
+    };
     let theirs = || manifest.segments.iter().filter(|meta| meta.from <= own.to && own.from <= meta.to);
     let all = SegmentMeta::joined(theirs());
     let holds_more = all.is_some_and(|all| {
@@ -144,7 +150,13 @@ mod tests {
     }
 
     fn manifest(segments: Vec<SegmentMeta>) -> SnapshotManifest {
-        SnapshotManifest { lease: 1, position: Position { index: Index(40), term: Term(2) }, bytes: 5, hash: 6, segments }
+        SnapshotManifest {
+            lease: 1,
+            position: Position { index: Index(40), term: Term(2) },
+            bytes: 5,
+            hash: 6,
+            segments,
+        }
     }
 
     #[test]

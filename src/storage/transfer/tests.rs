@@ -10,12 +10,12 @@ use proptest::prelude::*;
 
 use super::wire::{ChunkRequest, SnapshotManifest};
 use super::*;
-use crate::snapshot_transfer::tests::{seal, write_snapshot};
-use crate::snapshot_transfer::{self, PART_SUFFIX};
 use crate::disk::Disk;
-use crate::lossy::{SeededRng, LossyDisk};
+use crate::lossy::{LossyDisk, SeededRng};
 use crate::segment::{Segment, shard_dir};
 use crate::snapshot;
+use crate::snapshot_transfer::tests::{seal, write_snapshot};
+use crate::snapshot_transfer::{self, PART_SUFFIX};
 
 const SHARD: ShardId = ShardId(2);
 const NODE: NodeId = NodeId(9);
@@ -70,8 +70,10 @@ impl FakeSource {
         let Some(newest) = snapshot_transfer::describe_newest(&self.disk, SHARD).unwrap() else {
             return Err(FetchFailure::Unusable("nothing here".to_owned()));
         };
-        let lease =
-            self.leases.grant(now, NODE, LeasePurpose::Replica, SHARD, newest.position.index, &newest.segments).unwrap();
+        let lease = self
+            .leases
+            .grant(now, NODE, LeasePurpose::Replica, SHARD, newest.position.index, &newest.segments)
+            .unwrap();
         let (bytes, hash) = (newest.file.bytes, newest.file.hash);
         Ok(SnapshotManifest { lease, position: newest.position, bytes, hash, segments: newest.segments })
     }
@@ -173,9 +175,10 @@ impl Fixture {
                 let outcome = self.sources[source.0 as usize].chunk(self.now, &request, &mut self.rng);
                 Event::Chunk { ticket, outcome: if lost { Err(failure) } else { outcome } }
             }
-            Effect::ListLocal { ticket } => {
-                Event::Listed { ticket, outcome: snapshot_transfer::list_local(&self.disk, SHARD).map_err(|error| error.to_string()) }
-            }
+            Effect::ListLocal { ticket } => Event::Listed {
+                ticket,
+                outcome: snapshot_transfer::list_local(&self.disk, SHARD).map_err(|error| error.to_string()),
+            },
             Effect::Append { ticket, name, bytes, offset, chunk_data } => {
                 let path = format!("{}/{name}{PART_SUFFIX}", shard_dir(SHARD));
                 assert!(offset == 0 || self.disk.file_bytes(&path) == Some(offset), "a hole or an overlap in {name}");
@@ -184,7 +187,8 @@ impl Fixture {
                 Event::Appended { ticket, outcome: outcome.map_err(|error| error.to_string()) }
             }
             Effect::Checksum { ticket, name } => {
-                let outcome = snapshot_transfer::checksum_file(&self.disk, SHARD, &name).map_err(|error| error.to_string());
+                let outcome =
+                    snapshot_transfer::checksum_file(&self.disk, SHARD, &name).map_err(|error| error.to_string());
                 Event::Checksummed { ticket, outcome }
             }
             Effect::Install { ticket, incoming } => {
@@ -257,8 +261,11 @@ fn a_damaged_local_segment_is_fetched_again() {
 
 #[test]
 fn sources_with_an_old_snapshot_or_none_are_skipped() {
-    let sources =
-        vec![FakeSource::new(state(1, 39, 5, 0)), FakeSource::new(LossyDisk::new(3)), FakeSource::new(state(4, 41, 5, 0))];
+    let sources = vec![
+        FakeSource::new(state(1, 39, 5, 0)),
+        FakeSource::new(LossyDisk::new(3)),
+        FakeSource::new(state(4, 41, 5, 0)),
+    ];
     let mut fixture = Fixture::new(1, LossyDisk::new(2), sources);
     assert_eq!(fixture.run().unwrap().index, Index(41));
     let mut fixture = Fixture::new(1, LossyDisk::new(2), vec![FakeSource::new(state(1, 39, 5, 0))]);

@@ -25,8 +25,8 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::error::TransferError;
-use crate::snapshot_transfer::FileChecksum;
 use crate::snapshot;
+use crate::snapshot_transfer::FileChecksum;
 
 /// The version of these messages.
 pub const VERSION: u8 = 1;
@@ -261,13 +261,20 @@ mod tests {
                     meta
                 };
                 let segments = lengths.into_iter().map(meta).collect();
-                SnapshotManifest { lease, position: Position { index: Index(index), term: Term(term) }, bytes, hash, segments }
+                SnapshotManifest {
+                    lease,
+                    position: Position { index: Index(index), term: Term(term) },
+                    bytes,
+                    hash,
+                    segments,
+                }
             },
         )
     }
 
     fn file() -> impl Strategy<Value = SnapshotFile> {
-        let segment = any::<[u64; 2]>().prop_map(|[from, to]| SnapshotFile::Segment { from: Offset(from), to: Offset(to) });
+        let segment =
+            any::<[u64; 2]>().prop_map(|[from, to]| SnapshotFile::Segment { from: Offset(from), to: Offset(to) });
         prop_oneof![Just(SnapshotFile::Snapshot), segment]
     }
 

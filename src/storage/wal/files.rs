@@ -11,7 +11,7 @@ use std::sync::Arc;
 use millpond_base::limits;
 
 use super::WalOptions;
-use super::format::{WalFileHeader, HeaderError, RECORDS_AT, VERSIONS};
+use super::format::{HeaderError, RECORDS_AT, VERSIONS, WalFileHeader};
 use crate::disk::{Disk, DiskFile, OpenMode, is_full, remove_if_exists};
 use crate::error::{StorageError, io_error};
 

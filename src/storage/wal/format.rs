@@ -269,7 +269,9 @@ pub(super) fn decode(record: &[u8], chain: u32) -> Option<(RaftLogId, WalRecord)
     let payload = &record[RECORD_BYTES..];
     let position = Position { index: Index(index), term: Term(term) };
     let item = match (record[44], record[45]) {
-        (1, 0) => WalRecord::Mark { durable: WalPosition { generation: term, offset: index }, first: u64_at(payload, 8)? },
+        (1, 0) => {
+            WalRecord::Mark { durable: WalPosition { generation: term, offset: index }, first: u64_at(payload, 8)? }
+        }
         (2, kind) => WalRecord::Entry { index: Index(index), term: Term(term), kind: entry_kind(kind)? },
         (3, 0) => {
             WalRecord::HardState(HardState { term: Term(term), vote: vote(u64_at(payload, 0)?), commit: Index(index) })

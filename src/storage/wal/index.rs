@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use millpond_base::entry::{HardState, Position};
 use millpond_base::id::{Index, Term};
 
-use super::format::{WalRecord, RaftLogId};
+use super::format::{RaftLogId, WalRecord};
 use crate::error::StorageError;
 
 /// The location of an entry's record in the WAL.
@@ -81,7 +81,9 @@ impl RaftLogIndex {
 
     /// Returns whether the generation contains live records of this Raft log.
     pub(super) fn needs(&self, generation: u64) -> bool {
-        self.hard_state_generation == generation || self.trimmed_generation == generation || self.live_bytes.contains_key(&generation)
+        self.hard_state_generation == generation
+            || self.trimmed_generation == generation
+            || self.live_bytes.contains_key(&generation)
     }
 }
 

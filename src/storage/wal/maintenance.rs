@@ -7,8 +7,8 @@
 use bytes::Bytes;
 use millpond_base::id::{Index, ShardId};
 
-use super::format::{WalRecord, RaftLogId};
-use super::{WalSpace, MaintenanceReport, Wal};
+use super::format::{RaftLogId, WalRecord};
+use super::{MaintenanceReport, Wal, WalSpace};
 use crate::error::StorageError;
 
 /// The number of rounds needed to free one file.
@@ -49,7 +49,13 @@ impl Wal {
             self.flush()?;
         }
         let (bytes, pinning) = (self.bytes(), self.pinning());
-        Ok(MaintenanceReport { pinning, bytes, over_limit: bytes > self.options.bytes_max, recycled, space: self.space() })
+        Ok(MaintenanceReport {
+            pinning,
+            bytes,
+            over_limit: bytes > self.options.bytes_max,
+            recycled,
+            space: self.space(),
+        })
     }
 
     /// Frees the files that a durable mark says are no longer needed.

@@ -16,9 +16,9 @@
 mod files;
 mod format;
 mod index;
+mod maintenance;
 mod recover;
 mod scan;
-mod maintenance;
 #[cfg(test)]
 mod tests;
 
@@ -32,8 +32,11 @@ use millpond_base::id::{Index, ReplicaId, ShardId};
 use millpond_base::limits;
 use millpond_base::mutant;
 
-use self::files::{FilePool, AllocatedFile};
-use self::format::{WalFileHeader, WalRecord, MARK_BYTES, RaftLogId, RECORD_BYTES, RECORDS_AT, RecordSlot, VERSIONS, WalPosition, encode};
+use self::files::{AllocatedFile, FilePool};
+use self::format::{
+    MARK_BYTES, RECORD_BYTES, RECORDS_AT, RaftLogId, RecordSlot, VERSIONS, WalFileHeader, WalPosition, WalRecord,
+    encode,
+};
 use self::index::{EntryLocation, WalIndex};
 use crate::disk::Disk;
 use crate::error::{StorageError, io_error};
@@ -639,7 +642,13 @@ impl Wal {
 fn locate(position: WalPosition, length: u64, chain: u32, item: &WalRecord) -> EntryLocation {
     let narrow = |number| u32::try_from(number).expect("a WAL file is smaller than 4 GiB");
     let term = if let WalRecord::Entry { term, .. } = item { *term } else { Default::default() };
-    EntryLocation { generation: position.generation, term, offset: narrow(position.offset), length: narrow(length), chain }
+    EntryLocation {
+        generation: position.generation,
+        term,
+        offset: narrow(position.offset),
+        length: narrow(length),
+        chain,
+    }
 }
 
 fn record_bytes(item: &WalRecord, payload: &Bytes) -> u64 {

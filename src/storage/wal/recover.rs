@@ -11,11 +11,11 @@ use std::sync::Arc;
 use millpond_base::id::Index;
 use millpond_base::mutant;
 
-use super::files::{WAL_DIR, FilePool, AllocatedFile};
-use super::format::{WalFileHeader, WalRecord, RECORDS_AT, RecordSlot, VERSIONS, WalPosition, encode};
+use super::files::{AllocatedFile, FilePool, WAL_DIR};
+use super::format::{RECORDS_AT, RecordSlot, VERSIONS, WalFileHeader, WalPosition, WalRecord, encode};
 use super::index::{EntryLocation, WalIndex};
 use super::scan::{ScannedRecord, WalScanner};
-use super::{PendingFlush, RecoveryReport, WalFile, Wal, WalOptions, locate, salt};
+use super::{PendingFlush, RecoveryReport, Wal, WalFile, WalOptions, locate, salt};
 use crate::disk::Disk;
 use crate::error::{StorageError, io_error};
 
@@ -233,7 +233,12 @@ impl WalReplay {
 
     /// Replays the last file and re-encodes its records from offset `from` for the new file. Returns the encoded bytes and the chain value
     /// for the next record.
-    fn rewrite(&mut self, tail: &RecoveredTail, from: u64, new: &WalFileHeader) -> Result<(Vec<u8>, u32), StorageError> {
+    fn rewrite(
+        &mut self,
+        tail: &RecoveredTail,
+        from: u64,
+        new: &WalFileHeader,
+    ) -> Result<(Vec<u8>, u32), StorageError> {
         let mut records = Vec::new();
         let mut chain = new.chain();
         let mut scanner = WalScanner::new(&tail.file, tail.header);

@@ -9,8 +9,8 @@ use millpond_base::mutant;
 
 use super::files::AllocatedFile;
 use super::format::{
-    RecordHeader, WalFileHeader, WalRecord, MARK_BYTES, MARK_MAGIC, RaftLogId, RECORD_BYTES, RECORDS_AT, WalPosition, next_chain, decode,
-    decode_unchained_mark,
+    MARK_BYTES, MARK_MAGIC, RECORD_BYTES, RECORDS_AT, RaftLogId, RecordHeader, WalFileHeader, WalPosition, WalRecord,
+    decode, decode_unchained_mark, next_chain,
 };
 use crate::error::{StorageError, io_error};
 

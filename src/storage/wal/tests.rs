@@ -8,8 +8,10 @@ use millpond_base::entry::{Entry, EntryKind, HardState, Position, RecoveredRaftL
 use millpond_base::id::{Index, ReplicaId, ShardId, Term};
 use proptest::prelude::*;
 
-use super::format::{WalFileHeader, WalRecord, RECORDS_AT, RecordSlot, VERSIONS, WalPosition, decode, decode_unchained_mark, encode};
-use super::{RaftLogOp, WalSpace, Wal, WalOptions};
+use super::format::{
+    RECORDS_AT, RecordSlot, VERSIONS, WalFileHeader, WalPosition, WalRecord, decode, decode_unchained_mark, encode,
+};
+use super::{RaftLogOp, Wal, WalOptions, WalSpace};
 use crate::disk::{Disk, OpenMode};
 use crate::error::StorageError;
 use crate::lossy::LossyDisk;
@@ -485,8 +487,10 @@ fn items() -> impl Strategy<Value = WalRecord> {
     let position =
         || (any::<u64>(), any::<u64>()).prop_map(|(index, term)| Position { index: Index(index), term: Term(term) });
     prop_oneof![
-        (any::<u64>(), any::<u64>(), any::<u64>())
-            .prop_map(|(generation, offset, first)| WalRecord::Mark { durable: WalPosition { generation, offset }, first }),
+        (any::<u64>(), any::<u64>(), any::<u64>()).prop_map(|(generation, offset, first)| WalRecord::Mark {
+            durable: WalPosition { generation, offset },
+            first
+        }),
         (any::<u64>(), any::<u64>()).prop_map(|(index, term)| WalRecord::Entry {
             index: Index(index),
             term: Term(term),

@@ -125,7 +125,13 @@ impl BlockTotals {
 }
 
 /// Inspects every segment in the data directory of a stopped node.
-pub(super) fn report(report: &mut BenchReport, data: &Path, shards: u32, lines: ZstdSize, clock: BenchClock) -> Result<()> {
+pub(super) fn report(
+    report: &mut BenchReport,
+    data: &Path,
+    shards: u32,
+    lines: ZstdSize,
+    clock: BenchClock,
+) -> Result<()> {
     let disk = DataDirDisk::open(data)?;
     let mut totals = BlockTotals::default();
     for shard in (0..shards).map(ShardId) {

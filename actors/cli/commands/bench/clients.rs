@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use hyper::StatusCode;
 use hyper::header::RETRY_AFTER;
 use millpond_actors::testbed::local::LocalCluster;
-use millpond_client::http::{HttpResponse, Client, Pusher};
+use millpond_client::http::{Client, HttpResponse, Pusher};
 use millpond_client::input::LineGenerator;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};

@@ -7,7 +7,7 @@
 use std::io::{self, Write};
 
 use anyhow::{Result, bail, ensure};
-use millpond_client::input::{LineGenerator, Line};
+use millpond_client::input::{Line, LineGenerator};
 
 /// The valid range of the `zstd -3` compression ratio.
 const RATIO: (f64, f64) = (6.5, 7.2);
@@ -71,7 +71,11 @@ impl DataSet {
         for _ in 0..STEPS {
             set.randomized_share = u64::midpoint(low, high);
             ratio = set.sample()?;
-            if ratio > f64::midpoint(RATIO.0, RATIO.1) { low = set.randomized_share } else { high = set.randomized_share }
+            if ratio > f64::midpoint(RATIO.0, RATIO.1) {
+                low = set.randomized_share
+            } else {
+                high = set.randomized_share
+            }
         }
         check_ratio(ratio)?;
         Ok(set)

@@ -11,10 +11,10 @@ use millpond_client::http::Client;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::super::traffic::{LoadProfile, Traffic};
 use super::super::replication_status::{ReplicationSnapshot, get};
+use super::super::traffic::{LoadProfile, Traffic};
 use super::super::{CredentialsArgs, NodesArgs, admin};
-use super::{ATTEMPT_TIMEOUT, CommonBenchArgs, READY_TIMEOUT, BenchReport, ScratchDir, lines, quantile};
+use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, READY_TIMEOUT, ScratchDir, lines, quantile};
 
 /// How long a request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -45,8 +45,12 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     let plan = LocalClusterSpec { executable, dir, nodes: 4, shards: 16, settings, cluster_settings, secure: false };
     let cluster = LocalCluster::start(&plan, &client, READY_TIMEOUT).await?;
     let traffic = Traffic::discover(lines, client.clone(), cluster.urls()).await?;
-    let pressure =
-        LoadProfile { writers_per_shard: 1, request_bytes: REQUEST_BYTES, retry_timeout: RETRY_TIMEOUT, bytes_per_second: None };
+    let pressure = LoadProfile {
+        writers_per_shard: 1,
+        request_bytes: REQUEST_BYTES,
+        retry_timeout: RETRY_TIMEOUT,
+        bytes_per_second: None,
+    };
     let mut writers = traffic.start(pressure);
     let (mut baseline_pauses, mut drained, mut attempts) = (Vec::new(), Vec::new(), 0);
     let pauses = |span: &std::ops::Range<Instant>| -> Vec<Duration> {

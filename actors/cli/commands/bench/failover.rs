@@ -11,7 +11,7 @@ use millpond_client::http::Client;
 use tokio::time::{Instant, sleep};
 
 use super::super::traffic::{LoadProfile, Traffic};
-use super::{ATTEMPT_TIMEOUT, CommonBenchArgs, READY_TIMEOUT, BenchReport, ScratchDir, lines, quantile, start};
+use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, READY_TIMEOUT, ScratchDir, lines, quantile, start};
 
 /// How long a request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);

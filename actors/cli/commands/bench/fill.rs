@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep};
 
 use super::super::bytes_argument;
 use super::super::traffic::LoadProfile;
-use super::filled::{FilledCluster, RETRY_TIMEOUT, FillSpec};
+use super::filled::{FillSpec, FilledCluster, RETRY_TIMEOUT};
 use super::settle::NodeDataSize;
-use super::{CommonBenchArgs, READY_TIMEOUT, BenchReport, quantile};
+use super::{BenchReport, CommonBenchArgs, READY_TIMEOUT, quantile};
 
 const NODE: u64 = 1;
 /// Bytes of lines per 100 bytes of WAL. Random base64 compresses to three quarters of its size.
@@ -100,8 +100,12 @@ async fn fill_heads(filled: &mut FilledCluster, heads: u64) -> Result<NodeDataSi
     if held.head_bytes >= heads {
         return Ok(held);
     }
-    let pressure =
-        LoadProfile { writers_per_shard: 1, request_bytes: 64 << 10, retry_timeout: RETRY_TIMEOUT, bytes_per_second: None };
+    let pressure = LoadProfile {
+        writers_per_shard: 1,
+        request_bytes: 64 << 10,
+        retry_timeout: RETRY_TIMEOUT,
+        bytes_per_second: None,
+    };
     let (writers, deadline) = (filled.traffic.start(pressure), Instant::now() + HEADS_FULL_WITHIN);
     while held.head_bytes < heads {
         ensure!(

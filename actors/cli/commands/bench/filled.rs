@@ -10,11 +10,11 @@ use indicatif::{ProgressBar, ProgressStyle};
 use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec};
 use millpond_api::replicas::ReplicaStatus;
 use millpond_client::http::Client;
-use millpond_client::input::{LineGenerator, Line};
+use millpond_client::input::{Line, LineGenerator};
 use tokio::time::{Instant, sleep};
 
-use super::super::traffic::{LoadProfile, Traffic};
 use super::super::replication_status::get;
+use super::super::traffic::{LoadProfile, Traffic};
 use super::settle::wait_until_settled;
 use super::{ATTEMPT_TIMEOUT, CommonBenchArgs, READY_TIMEOUT, ScratchDir};
 
@@ -92,8 +92,12 @@ impl FilledCluster {
 async fn fill(traffic: &Traffic, client: &Client, url: &str, sealed: u64) -> Result<()> {
     let bar = ProgressBar::new(sealed);
     bar.set_style(ProgressStyle::with_template("filling {bar:40} {bytes}/{total_bytes}").expect("a valid template"));
-    let pressure =
-        LoadProfile { writers_per_shard: 1, request_bytes: 512 << 10, retry_timeout: RETRY_TIMEOUT, bytes_per_second: None };
+    let pressure = LoadProfile {
+        writers_per_shard: 1,
+        request_bytes: 512 << 10,
+        retry_timeout: RETRY_TIMEOUT,
+        bytes_per_second: None,
+    };
     let mut writers = traffic.start(pressure);
     let (mut most, mut at) = (0, Instant::now());
     while most < sealed {

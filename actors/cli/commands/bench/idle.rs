@@ -8,7 +8,7 @@ use millpond_client::http::Client;
 use tokio::time::{Instant, sleep};
 
 use super::settle::wait_until_idle;
-use super::{ATTEMPT_TIMEOUT, CommonBenchArgs, BenchReport, ScratchDir, start};
+use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, ScratchDir, start};
 
 #[derive(ClapArgs, Debug)]
 pub(super) struct Args {

@@ -19,10 +19,13 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use super::super::{bytes_argument, pluralize, now, selector};
+use super::super::{bytes_argument, now, pluralize, selector};
 use super::cost::ZstdBaseline;
 use super::settle::wait_until_settled;
-use super::{ATTEMPT_TIMEOUT, CommonBenchArgs, MEMORY_MAX_MB, BenchReport, ScratchDir, amplification, lines, quantile, start_secured};
+use super::{
+    ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, MEMORY_MAX_MB, ScratchDir, amplification, lines, quantile,
+    start_secured,
+};
 
 /// Uncompressed bytes of lines per push.
 pub(super) const PUSH_BYTES: usize = 1 << 20;

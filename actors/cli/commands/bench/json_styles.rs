@@ -7,11 +7,11 @@ use millpond_client::http::{self, StreamBody};
 use serde_json::{Map, Value};
 
 use super::BenchReport;
-use super::query_runner::QueryRunner;
+use super::data_set::{DataSet, DataSetRow};
 use super::ingest::{self, EncodedPush};
-use super::queries::{ExpectedResult, BenchQuery};
+use super::queries::{BenchQuery, ExpectedResult};
+use super::query_runner::QueryRunner;
 use super::settle::wait_until_settled;
-use super::data_set::{DataSetRow, DataSet};
 
 /// Records per push.
 const PUSH_ROWS: usize = 2_000;

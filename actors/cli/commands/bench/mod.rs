@@ -1,29 +1,29 @@
 //! `millpond bench`: the built-in benchmarks. Each prints the hardware, the data set, its results, and baselines measured in the same run.
 
 mod amplification;
-mod query_runner;
 mod blocks;
 mod clients;
 mod clock;
 mod cost;
+mod data_set;
 mod drain;
 mod failover;
 mod fill;
 mod filled;
 mod idle;
 mod ingest;
+mod json_styles;
 mod overload;
-mod reference;
 mod protocols;
-mod query;
 mod queries;
+mod query;
+mod query_runner;
 mod read;
+mod reference;
 mod rehome;
 mod report;
 mod requests;
 mod settle;
-mod data_set;
-mod json_styles;
 mod streams;
 mod tenants;
 mod token;
@@ -39,7 +39,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec};
 use millpond_client::http::Client;
-use millpond_client::input::{self, LineGenerator, Line};
+use millpond_client::input::{self, Line, LineGenerator};
 
 use report::BenchReport;
 
@@ -112,7 +112,7 @@ struct CommonBenchArgs {
     #[arg(long)]
     json: bool,
     /// Empty directory for temporary data, on the disk that you want to measure
-    #[arg(long, value_name = "DIR")]
+    #[arg(long = "folder", value_name = "DIR")]
     dir: Option<PathBuf>,
     /// File of lines to send instead of generated ones: plain text or NDJSON, optionally compressed (.gz, .zst)
     #[arg(long, value_name = "FILE")]

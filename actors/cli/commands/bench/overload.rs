@@ -12,8 +12,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::requests::body;
-use super::wire::{Reply, RawHttpClient};
-use super::{ATTEMPT_TIMEOUT, CommonBenchArgs, BenchReport, ScratchDir, quantile, start};
+use super::wire::{RawHttpClient, Reply};
+use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, ScratchDir, quantile, start};
 
 /// Number of senders in the baseline run.
 const BASELINE_SENDERS: usize = 64;
@@ -59,7 +59,11 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
 
     let best = run_overload(address, BASELINE_SENDERS, args.records, length).await?;
     let mut stored = best.stored;
-    report.figure(&format!("baseline: throughput with {BASELINE_SENDERS} connections"), best.rate(length), "requests/s");
+    report.figure(
+        &format!("baseline: throughput with {BASELINE_SENDERS} connections"),
+        best.rate(length),
+        "requests/s",
+    );
     for connections in &args.connections {
         let quiet = query_latencies(address, 20).await?;
         let result = run_overload(address, *connections, args.records, length).await?;
@@ -73,7 +77,9 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
         report.figure(&of("rejection rate"), result.refused.len() as f64 / length.as_secs_f64(), "requests/s");
         let most = quantile(&result.refused, 0.99);
         report.milliseconds(&of("latency of rejected pushes, p99"), most).at_most(REJECTION_MILLIS_MAX);
-        report.figure(&of("rejections without a Retry-After header"), result.without_retry_after as f64, "").at_most(0.0);
+        report
+            .figure(&of("rejections without a Retry-After header"), result.without_retry_after as f64, "")
+            .at_most(0.0);
         report
             .milliseconds(&of("latency of a small query during overload, p95"), quantile(&result.queries, 0.95))
             .at_most(QUERY_MILLIS_MAX);
@@ -141,7 +147,8 @@ async fn run_overload(to: SocketAddr, connections: usize, records: usize, length
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(query_until(to, began + length))
     });
-    let mut all = OverloadResult { queries: query_client.await.context("query client failed")??, ..OverloadResult::default() };
+    let mut all =
+        OverloadResult { queries: query_client.await.context("query client failed")??, ..OverloadResult::default() };
     while let Some(sender) = senders.join_next().await {
         let result = sender.context("sender task failed")??;
         all.stored += result.stored;

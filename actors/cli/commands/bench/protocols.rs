@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use millpond::config::ListenerProtocol;
-use millpond_actors::testbed::encoders::{WireProtocol, SampleRecord};
+use millpond_actors::testbed::encoders::{SampleRecord, WireProtocol};
 use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec};
 use millpond_actors::testbed::ports::IngestAddresses;
 use millpond_api::replicas::ReplicaStatus;
@@ -18,7 +18,7 @@ use super::super::now;
 use super::super::replication_status::get;
 use super::ingest::{Args, PUSH_BYTES, bar};
 use super::settle::{NodeDataSize, wait_until_idle};
-use super::{ATTEMPT_TIMEOUT, READY_TIMEOUT, BenchReport, ScratchDir, lines};
+use super::{ATTEMPT_TIMEOUT, BenchReport, READY_TIMEOUT, ScratchDir, lines};
 
 /// Target for a protocol's CPU time, as a multiple of Loki's push.
 const COST_RATIO_MAX: f64 = 1.3;
@@ -53,8 +53,10 @@ async fn cost(args: &Args, dialect: WireProtocol, requests: &[Vec<SampleRecord<'
     let bodies: Vec<Bytes> = requests.iter().map(|samples| dialect.encode(samples)).collect();
     let (scratch, client) = (ScratchDir::make(&args.common)?, Client::new(ATTEMPT_TIMEOUT));
     let executable = std::env::current_exe().context("locating the millpond executable")?;
-    let mut cluster =
-        LocalCluster::prepare(&LocalClusterSpec { nodes: args.nodes, ..LocalClusterSpec::three(executable, scratch.0.join("cluster")) })?;
+    let mut cluster = LocalCluster::prepare(&LocalClusterSpec {
+        nodes: args.nodes,
+        ..LocalClusterSpec::three(executable, scratch.0.join("cluster"))
+    })?;
     let ports = IngestAddresses::of(&cluster);
     let listeners = ports.listener(ListenerProtocol::Syslog) + &ports.listener(ListenerProtocol::Forward);
     cluster.set_settings(&format!("limits.head_age_max = \"5s\"\n{listeners}"))?;
@@ -70,9 +72,7 @@ async fn cost(args: &Args, dialect: WireProtocol, requests: &[Vec<SampleRecord<'
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         let reports: Vec<ReplicaStatus> = get(&client, &format!("{url}/api/v1/replicas")).await?;
-        ends.extend(
-            reports.iter().map(|report| (report.shard, report.next_offset.0)).filter(|(_, end)| *end > 0),
-        );
+        ends.extend(reports.iter().map(|report| (report.shard, report.next_offset.0)).filter(|(_, end)| *end > 0));
     }
     let (stored, sent) = (ends.values().sum::<u64>(), requests.iter().map(Vec::len).sum::<usize>());
     ensure!(stored == sent as u64, "{dialect:?}: only {stored} of {sent} records were stored");
@@ -84,7 +84,8 @@ pub(super) async fn run(args: &Args, chosen: &[WireProtocol]) -> Result<BenchRep
     let (lines, what) = lines(&args.common)?;
     let requests = requests(&lines, args.bytes);
     let (records, gb) = (requests.iter().map(Vec::len).sum::<usize>(), (requests.len() * PUSH_BYTES) as f64 / 1e9);
-    let title = format!("Ingest by protocol: {}, {} writers", super::super::pluralize(args.nodes, "nodes"), args.writers);
+    let title =
+        format!("Ingest by protocol: {}, {} writers", super::super::pluralize(args.nodes, "nodes"), args.writers);
     let mut report =
         BenchReport::new(title, format!("{what}, repeated to {records} records in {} requests", requests.len()));
     let chosen = if chosen.is_empty() { &WireProtocol::all()[1..] } else { chosen };

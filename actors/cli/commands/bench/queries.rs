@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use super::reference::{ReferenceCounts, PAIR, PASSWORD, ReferenceData, SUBSTRING, WORD};
+use super::reference::{PAIR, PASSWORD, ReferenceCounts, ReferenceData, SUBSTRING, WORD};
 
 /// The `limit` of log queries.
 pub(super) const LIMIT: usize = 100;
@@ -125,7 +125,9 @@ mod tests {
         let vector = json!({"data": {"result": [{"metric": {}, "value": [1, "3"]}]}});
         check(&ExpectedResult::Sum(3), &vector).unwrap();
         check(&ExpectedResult::Top(vec![3]), &vector).unwrap();
-        assert!(check(&ExpectedResult::Sum(4), &vector).is_err() && check(&ExpectedResult::Top(vec![]), &vector).is_err());
+        assert!(
+            check(&ExpectedResult::Sum(4), &vector).is_err() && check(&ExpectedResult::Top(vec![]), &vector).is_err()
+        );
         let streams = json!({"data": {"result": [{"stream": {}, "values": [["1", "a"], ["2", "b"]]}]}});
         check(&ExpectedResult::Records(2), &streams).unwrap();
         assert!(check(&ExpectedResult::Records(1), &streams).is_err());

@@ -19,17 +19,19 @@ use serde_json::Value;
 use tokio::time::timeout_at;
 
 use super::super::{now, selector};
-use super::query_runner::{QueryRunner, MINUTE};
-use super::blocks::{self, ZstdSize, CompressedSizes};
-use super::clients::{MixedLoad, CheckedQuery};
+use super::blocks::{self, CompressedSizes, ZstdSize};
+use super::clients::{CheckedQuery, MixedLoad};
 use super::clock::BenchClock;
 use super::cost::ZstdBaseline;
-use super::ingest::{self, LoadResult, PUSH_BYTES, EncodedPush};
+use super::data_set::{self, DataSet, DataSetRow, SPAN};
+use super::ingest::{self, EncodedPush, LoadResult, PUSH_BYTES};
+use super::queries::{BenchQuery, ExpectedResult, bench_queries, check, pairs};
+use super::query_runner::{MINUTE, QueryRunner};
 use super::reference::{ReferenceData, SearchTimes, Searcher};
-use super::queries::{ExpectedResult, BenchQuery, check, pairs, bench_queries};
 use super::settle::wait_until_settled;
-use super::data_set::{self, DataSetRow, SPAN, DataSet};
-use super::{CommonBenchArgs, MEMORY_MAX_MB, READY_TIMEOUT, BenchReport, ScratchDir, amplification, lines, json_styles, start};
+use super::{
+    BenchReport, CommonBenchArgs, MEMORY_MAX_MB, READY_TIMEOUT, ScratchDir, amplification, json_styles, lines, start,
+};
 
 /// Longer than the node's own query timeout.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(65);
@@ -285,7 +287,13 @@ fn write_reference(set: &DataSet, end: i64, dir: &Path, clock: BenchClock) -> Re
     Ok(plain)
 }
 
-fn report_load(report: &mut BenchReport, loaded: &LoadResult, cpu: Duration, rested: bool, zstd: ZstdBaseline) -> Result<()> {
+fn report_load(
+    report: &mut BenchReport,
+    loaded: &LoadResult,
+    cpu: Duration,
+    rested: bool,
+    zstd: ZstdBaseline,
+) -> Result<()> {
     let (gb, took) = (loaded.line_bytes as f64 / 1e9, loaded.took.as_secs_f64());
     report.figure("ingest throughput", gb * 1e3 / took, "MB/s uncompressed");
     let cost = cpu.as_secs_f64() / gb;
@@ -374,7 +382,12 @@ async fn measure_warm(
     Some(median)
 }
 
-async fn measure_cold(report: &mut BenchReport, runner: &QueryRunner<'_>, question: &BenchQuery, warm: Option<Duration>) {
+async fn measure_cold(
+    report: &mut BenchReport,
+    runner: &QueryRunner<'_>,
+    question: &BenchQuery,
+    warm: Option<Duration>,
+) {
     let name = format!("latency of the `{}` query over 24h, cold", question.name);
     match runner.once(question).await {
         Ok(took) => {

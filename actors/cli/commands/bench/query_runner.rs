@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::super::{human_bytes, url_query};
 use super::quantile;
-use super::queries::{ExpectedResult, LIMIT, BenchQuery, check};
+use super::queries::{BenchQuery, ExpectedResult, LIMIT, check};
 
 /// Number of warm runs per query, after one warm-up. Slow queries run fewer times, but at least `RUNS_MIN`.
 const RUNS: usize = 9;

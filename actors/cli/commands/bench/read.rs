@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use bytes::Bytes;
 use clap::Args as ClapArgs;
-use millpond_client::input::{self, LineGenerator, Line, READ_BUFFER_BYTES};
+use millpond_client::input::{self, Line, LineGenerator, READ_BUFFER_BYTES};
 use serde_json::json;
 
 use super::report::Measurement;
-use super::{GENERATED_LINES, BenchReport};
+use super::{BenchReport, GENERATED_LINES};
 use crate::commands::now;
 
 /// Number of passes over the same bytes. The fastest counts.

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use regex::bytes::Regex;
 
+use super::data_set::{DataSet, DataSetRow, LineCompressor};
 use super::quantile;
-use super::data_set::{LineCompressor, DataSetRow, DataSet};
 
 /// The patterns that the benchmark queries search for.
 pub(super) const SUBSTRING: &str = "12.34.5";

@@ -15,10 +15,10 @@ use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::{Instant, sleep};
 
 use super::super::bytes_argument;
-use super::super::traffic::LoadProfile;
 use super::super::replication_status::{ReplicationRecovery, wait_until_replicated};
-use super::filled::{FilledCluster, RETRY_TIMEOUT, FillSpec};
-use super::{CommonBenchArgs, BenchReport, quantile};
+use super::super::traffic::LoadProfile;
+use super::filled::{FillSpec, FilledCluster, RETRY_TIMEOUT};
+use super::{BenchReport, CommonBenchArgs, quantile};
 
 /// The node to kill.
 const LOST: u64 = 4;

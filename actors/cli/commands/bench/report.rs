@@ -80,14 +80,7 @@ impl Measurement {
 
 impl BenchReport {
     pub(super) fn new(bench: impl Into<String>, data: impl Into<String>) -> Self {
-        Self {
-            bench: bench.into(),
-            machine: host(),
-            data: data.into(),
-            figures: vec![],
-            notes: vec![],
-            wrong: vec![],
-        }
+        Self { bench: bench.into(), machine: host(), data: data.into(), figures: vec![], notes: vec![], wrong: vec![] }
     }
 
     pub(super) fn figure(&mut self, name: &str, value: f64, unit: &str) -> &mut Measurement {

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::super::now;
 use super::wire::{RawHttpClient, serve_no_op};
-use super::{ATTEMPT_TIMEOUT, CommonBenchArgs, BenchReport, ScratchDir, quantile, start_with};
+use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, ScratchDir, quantile, start_with};
 
 /// Target for stored requests per second.
 const RATE_MIN: f64 = 30_000.0;

@@ -15,13 +15,13 @@ use millpond_client::http::{self, Client, StreamBody};
 use tokio::time::timeout_at;
 
 use super::super::now;
-use super::query_runner::QueryRunner;
 use super::clock::BenchClock;
-use super::ingest::{self, PUSH_BYTES, EncodedPush};
-use super::queries::{ExpectedResult, BenchQuery};
-use super::settle::{NodeDataSize, wait_until_idle};
 use super::data_set::SPAN;
-use super::{CommonBenchArgs, MEMORY_MAX_MB, READY_TIMEOUT, BenchReport, ScratchDir, quantile};
+use super::ingest::{self, EncodedPush, PUSH_BYTES};
+use super::queries::{BenchQuery, ExpectedResult};
+use super::query_runner::QueryRunner;
+use super::settle::{NodeDataSize, wait_until_idle};
+use super::{BenchReport, CommonBenchArgs, MEMORY_MAX_MB, READY_TIMEOUT, ScratchDir, quantile};
 
 /// A shard is compacted once it has 125 segments.
 const SHARDS: u32 = 64;
@@ -166,7 +166,13 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
         cluster.nodes[0].resident_bytes()?.0 as f64 / 1e6,
         "MB",
     );
-    measure_queries(&mut report, &records, &QueryRunner { client: &client, node: &cluster.nodes[0], end, span: SPAN }, clock).await?;
+    measure_queries(
+        &mut report,
+        &records,
+        &QueryRunner { client: &client, node: &cluster.nodes[0], end, span: SPAN },
+        clock,
+    )
+    .await?;
     push(&mut report, &mut records, args.bytes, &cluster, &client, clock).await?;
     report
         .figure(
@@ -179,7 +185,13 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
 }
 
 /// Writes until every stream has records and the node has `wanted` segments.
-async fn fill(records: &mut RecordGenerator, wanted: u64, cluster: &LocalCluster, client: &Client, clock: BenchClock) -> Result<()> {
+async fn fill(
+    records: &mut RecordGenerator,
+    wanted: u64,
+    cluster: &LocalCluster,
+    client: &Client,
+    clock: BenchClock,
+) -> Result<()> {
     let bar = ProgressBar::new(wanted);
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} segments, {elapsed}").expect("a valid template");
     bar.set_style(style);
@@ -194,7 +206,12 @@ async fn fill(records: &mut RecordGenerator, wanted: u64, cluster: &LocalCluster
     Ok(())
 }
 
-async fn measure_queries(report: &mut BenchReport, records: &RecordGenerator, runner: &QueryRunner<'_>, clock: BenchClock) -> Result<()> {
+async fn measure_queries(
+    report: &mut BenchReport,
+    records: &RecordGenerator,
+    runner: &QueryRunner<'_>,
+    clock: BenchClock,
+) -> Result<()> {
     for question in records.questions() {
         clock.phase(question.name)?;
         match runner.median(&question).await {

@@ -13,7 +13,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::requests::body;
 use super::wire::RawHttpClient;
-use super::{ATTEMPT_TIMEOUT, CommonBenchArgs, BenchReport, ScratchDir, quantile, start};
+use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, ScratchDir, quantile, start};
 
 /// Interval between a well-behaved tenant's requests.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
@@ -67,7 +67,8 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     let nodes: Vec<SocketAddr> = urls.iter().map(address).collect::<Result<_>>()?;
 
     let length = Duration::from_secs(*seconds);
-    let (mut alone, mut beside, mut greedy) = (TenantResults::default(), TenantResults::default(), TenantResults::default());
+    let (mut alone, mut beside, mut greedy) =
+        (TenantResults::default(), TenantResults::default(), TenantResults::default());
     for _ in 0..*rounds {
         alone.add(run_quiet_tenants(&nodes, *tenants, length).await?);
         let sending = tokio::spawn(run_noisy_tenant(nodes.clone(), *rate, length));

@@ -32,7 +32,8 @@ pub(super) fn run(args: &Args) -> Result<BenchReport> {
     let grant =
         Grant { roles: [Role::Write, Role::Read].into(), tenants: ["acme".to_owned()].into(), matchers: Vec::new() };
     let token = |at: usize| Token { name: format!("token-{at}"), grant: grant.clone(), created: now(), expires: None };
-    let access: AccessState = tokens.iter().enumerate().map(|(at, secret)| (secrets::hash(secret), token(at))).collect();
+    let access: AccessState =
+        tokens.iter().enumerate().map(|(at, secret)| (secrets::hash(secret), token(at))).collect();
     let is_known = |secret: &String| access.authenticate(&secrets::hash(secret), now()).is_ok();
     ensure!(tokens.iter().all(is_known), "an issued token was not recognized");
 

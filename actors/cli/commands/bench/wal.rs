@@ -17,7 +17,7 @@ use millpond_actors::host::disk::DataDirDisk;
 use millpond_client::input::LineGenerator;
 
 use super::super::bytes_argument;
-use super::{CommonBenchArgs, BenchReport, ScratchDir, quantile};
+use super::{BenchReport, CommonBenchArgs, ScratchDir, quantile};
 
 /// Payload bytes per group commit.
 const GROUP_BYTES: u64 = 4 << 20;

@@ -132,7 +132,10 @@ mod tests {
         let headers = ResponseHeaders { status: 503, end: answer.len() - 5, body: 5, retry_after: true };
         assert_eq!(ResponseHeaders::parse(answer), Some(headers));
         assert_eq!(ResponseHeaders::parse(&answer[..answer.len() - 6]), None);
-        assert_eq!(ResponseHeaders::parse(b"HTTP/1.1 204 No Content\r\n\r\n").map(|headers| (headers.status, headers.body)), Some((204, 0)));
+        assert_eq!(
+            ResponseHeaders::parse(b"HTTP/1.1 204 No Content\r\n\r\n").map(|headers| (headers.status, headers.body)),
+            Some((204, 0))
+        );
     }
 
     #[tokio::test]

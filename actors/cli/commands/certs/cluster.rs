@@ -74,7 +74,9 @@ pub(super) fn write(position: &ClusterFileArgs, name: &str, hosts: &[String]) ->
         written.push(WrittenFile { file, what: format!("node {node}") });
     }
     super::dir::write(&position.cluster, &cluster, MODE)?;
-    written
-        .insert(0, WrittenFile { file: position.cluster.clone(), what: "cluster file, identical on every node".to_owned() });
+    written.insert(
+        0,
+        WrittenFile { file: position.cluster.clone(), what: "cluster file, identical on every node".to_owned() },
+    );
     Ok(written)
 }

@@ -20,7 +20,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
 use super::authorities::{CaBundle, has_signed};
-use super::issue::{self, Signer, CertSubject};
+use super::issue::{self, CertSubject, Signer};
 use crate::commands::now;
 
 const DIR_NAME: &str = "tls";

@@ -47,7 +47,11 @@ impl CertSubject {
                 true
             }
         });
-        Self { file: format!("node-{}", node.id), description: format!("certificate and key of node {}", node.id), names }
+        Self {
+            file: format!("node-{}", node.id),
+            description: format!("certificate and key of node {}", node.id),
+            names,
+        }
     }
 
     /// Returns the subject for clients with a role.

@@ -41,11 +41,13 @@ pub(super) fn rows(dir: &CertDir) -> Result<Vec<Vec<String>>> {
         rows.push(row(&file, authority, if is_former { "former authority" } else { "authority" }.to_owned()));
     }
     // List a superseded certificate only while it could still be used.
-    let replaced = dir.replaced()?.into_iter().filter(|(_, certificate)| rejection_reason(&authorities, certificate).is_none());
+    let replaced =
+        dir.replaced()?.into_iter().filter(|(_, certificate)| rejection_reason(&authorities, certificate).is_none());
     let mut listed = BTreeSet::new();
     for (path, certificate) in dir.certificates()?.into_iter().chain(replaced) {
         let revoked = authorities.revoked_at(&certificate).map(|at| format!("revoked {}", time(at)));
-        let state = revoked.unwrap_or_else(|| rejection_reason(&authorities, &certificate).unwrap_or("valid").to_owned());
+        let state =
+            revoked.unwrap_or_else(|| rejection_reason(&authorities, &certificate).unwrap_or("valid").to_owned());
         rows.push(row(&path, &certificate, state));
         listed.extend(serial(&certificate).ok());
     }

@@ -70,7 +70,7 @@ again after adding a node to the cluster file.
 Anyone with `authority.key` can issue certificates for any node or role. Do not copy it to the nodes."#)]
 struct CreateCertsArgs {
     #[command(flatten)]
-    position: ClusterFileArgs,
+    cluster_file: ClusterFileArgs,
     /// Cluster name, if a new cluster file is written
     #[arg(long, value_name = "NAME", default_value = "logs")]
     name: String,
@@ -99,7 +99,7 @@ struct ClientCertArgs {
     #[arg(value_name = "ROLE", value_parser = Role::ALL.map(Role::as_str))]
     role: String,
     #[command(flatten)]
-    position: ClusterFileArgs,
+    cluster_file: ClusterFileArgs,
     #[command(flatten)]
     validity: ValidityArgs,
 }
@@ -113,7 +113,7 @@ Nodes load the new certificates within seconds, without a restart. Revoked certi
 stay valid until they expire, and are kept in tls/replaced so that you can revoke them."#)]
 struct RenewArgs {
     #[command(flatten)]
-    position: ClusterFileArgs,
+    cluster_file: ClusterFileArgs,
     #[command(flatten)]
     validity: ValidityArgs,
 }
@@ -130,7 +130,7 @@ struct RevokeCertsArgs {
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     #[command(flatten)]
-    position: ClusterFileArgs,
+    cluster_file: ClusterFileArgs,
 }
 
 /// Start a CA rotation: add a new CA, which signs all new certificates
@@ -143,7 +143,7 @@ struct RevokeCertsArgs {
 Both CAs are trusted until the last step."#)]
 struct RotateArgs {
     #[command(flatten)]
-    position: ClusterFileArgs,
+    cluster_file: ClusterFileArgs,
 }
 
 /// Finish a CA rotation: remove the old CA
@@ -155,7 +155,7 @@ Nodes then reject all certificates from the old CA and close the connections tha
 tls/authority.pem yourself are kept."#)]
 struct RetireArgs {
     #[command(flatten)]
-    position: ClusterFileArgs,
+    cluster_file: ClusterFileArgs,
 }
 
 /// List the certificates with their holders, expiry dates and revocation status
@@ -163,7 +163,7 @@ struct RetireArgs {
 #[command(visible_alias = "ls", after_help = "Example:\n  millpond certs list")]
 struct CertListArgs {
     #[command(flatten)]
-    position: ClusterFileArgs,
+    cluster_file: ClusterFileArgs,
 }
 
 impl ClusterFileArgs {
@@ -190,10 +190,12 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
         Command::Create(args) => create(&args)?,
         Command::Client(args) => client(&args)?,
         Command::Renew(args) => renew(&args)?,
-        Command::Revoke(args) => print_written(&[args.position.open_cert_dir()?.revoke(&args.files)?])?,
+        Command::Revoke(args) => print_written(&[args.cluster_file.open_cert_dir()?.revoke(&args.files)?])?,
         Command::Rotate(args) => rotate(&args)?,
         Command::Retire(args) => retire(&args)?,
-        Command::List(args) => table(&list::rows(&args.position.open_cert_dir()?)?).iter().try_for_each(|line| say!("{line}"))?,
+        Command::List(args) => {
+            table(&list::rows(&args.cluster_file.open_cert_dir()?)?).iter().try_for_each(|line| say!("{line}"))?
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -205,13 +207,13 @@ fn print_written(written: &[WrittenFile]) -> Result<()> {
 
 fn create(args: &CreateCertsArgs) -> Result<()> {
     let mut written = Vec::new();
-    if !args.position.cluster.exists() {
-        written.extend(cluster::write(&args.position, &args.name, &args.hosts)?);
+    if !args.cluster_file.cluster.exists() {
+        written.extend(cluster::write(&args.cluster_file, &args.name, &args.hosts)?);
     } else if !args.hosts.is_empty() {
-        bail!("{} already exists and defines the nodes: omit --hosts", args.position.cluster.display());
+        bail!("{} already exists and defines the nodes: omit --hosts", args.cluster_file.cluster.display());
     }
-    let settings = args.position.read()?;
-    let (dir, days) = (CertDir::new(&args.position.dir()), args.validity.days);
+    let settings = args.cluster_file.read()?;
+    let (dir, days) = (CertDir::new(&args.cluster_file.dir()), args.validity.days);
     if !dir.has_authority() {
         written.push(dir.create_authority(settings.name.as_str())?);
     }
@@ -224,12 +226,12 @@ fn create(args: &CreateCertsArgs) -> Result<()> {
     if written.is_empty() {
         return Ok(say!(
             "every node in {} already has a certificate; to reissue them, run `millpond certs renew`",
-            args.position.cluster.display()
+            args.cluster_file.cluster.display()
         )?);
     }
     print_written(&written)?;
     for node in &settings.nodes {
-        let file = args.position.dir().join(cluster::node_file(node.id));
+        let file = args.cluster_file.dir().join(cluster::node_file(node.id));
         if !std::fs::read_to_string(&file).is_ok_and(|text| text.contains("[tls]")) {
             say!(
                 "\nAdd this to the node file of {}. Paths are relative to that file:\n{}",
@@ -242,9 +244,9 @@ fn create(args: &CreateCertsArgs) -> Result<()> {
 }
 
 fn client(args: &ClientCertArgs) -> Result<()> {
-    let settings = args.position.read()?;
+    let settings = args.cluster_file.read()?;
     let subject = CertSubject::client(settings.name.as_str(), &args.role);
-    print_written(&[args.position.open_cert_dir()?.issue(&subject, args.validity.days)?])
+    print_written(&[args.cluster_file.open_cert_dir()?.issue(&subject, args.validity.days)?])
 }
 
 /// Returns the nodes and roles that have an unrevoked certificate.
@@ -256,7 +258,7 @@ fn holders(settings: &ClusterSettings, dir: &CertDir) -> Result<Vec<CertSubject>
 }
 
 fn renew(args: &RenewArgs) -> Result<()> {
-    let (settings, dir) = (args.position.read()?, args.position.open_cert_dir()?);
+    let (settings, dir) = (args.cluster_file.read()?, args.cluster_file.open_cert_dir()?);
     let holders = holders(&settings, &dir)?;
     let written = holders.iter().map(|subject| dir.issue(subject, args.validity.days)).collect::<Result<Vec<_>>>()?;
     ensure!(!written.is_empty(), "no certificates found in {dir}: run `millpond certs create`");
@@ -264,11 +266,11 @@ fn renew(args: &RenewArgs) -> Result<()> {
 }
 
 fn rotate(args: &RotateArgs) -> Result<()> {
-    print_written(&args.position.open_cert_dir()?.rotate(args.position.read()?.name.as_str())?)?;
+    print_written(&args.cluster_file.open_cert_dir()?.rotate(args.cluster_file.read()?.name.as_str())?)?;
     Ok(say!("\nCopy authority.pem to every node and client, then run `millpond certs renew`.")?)
 }
 
 fn retire(args: &RetireArgs) -> Result<()> {
-    let (settings, dir) = (args.position.read()?, args.position.open_cert_dir()?);
+    let (settings, dir) = (args.cluster_file.read()?, args.cluster_file.open_cert_dir()?);
     print_written(&[dir.retire(&holders(&settings, &dir)?)?])
 }

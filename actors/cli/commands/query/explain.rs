@@ -5,7 +5,7 @@ use std::io::{self, Write};
 
 use serde::Deserialize;
 
-use crate::commands::{TextStyle, pluralize, human_bytes};
+use crate::commands::{TextStyle, human_bytes, pluralize};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]

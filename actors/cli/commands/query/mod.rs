@@ -1,9 +1,9 @@
 //! `millpond query`: runs a LogQL query and prints the result as lines, a table, a chart or JSON.
 
-mod response;
 mod chart;
 mod explain;
 mod numbers;
+mod response;
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -17,9 +17,9 @@ use super::range::RangeArgs;
 use super::screen::Screen;
 use super::table::{ColumnAlignment, Table};
 use super::{RecordsArgs, search};
+use chart::Canvas;
 pub(crate) use response::Stream;
 use response::{Data, Envelope, Series};
-use chart::Canvas;
 
 /// Run a LogQL query
 #[derive(ClapArgs, Debug)]
@@ -157,8 +157,13 @@ async fn send_query(args: &Args, from: i64, to: i64) -> Result<bytes::Bytes> {
             pairs.push((name, "true"));
         }
     }
-    search::query_api(&args.nodes.nodes_with_tenant(), if args.instant { "query" } else { "query_range" }, &pairs, Some(&args.query))
-        .await
+    search::query_api(
+        &args.nodes.nodes_with_tenant(),
+        if args.instant { "query" } else { "query_range" },
+        &pairs,
+        Some(&args.query),
+    )
+    .await
 }
 
 fn write(out: &mut Vec<u8>, args: &Args, screen: &Screen, range: (f64, f64), data: Data) -> Result<()> {
@@ -169,7 +174,8 @@ fn write(out: &mut Vec<u8>, args: &Args, screen: &Screen, range: (f64, f64), dat
         Data::Vector(samples) => samples.into_iter().map(Series::from).collect(),
         Data::Scalar(value) => vec![Series { metric: Default::default(), values: vec![value] }],
     };
-    let default_output = if over_time && screen.width().is_some() && !args.raw { OutputFormat::Chart } else { OutputFormat::Table };
+    let default_output =
+        if over_time && screen.width().is_some() && !args.raw { OutputFormat::Chart } else { OutputFormat::Table };
     match args.output.unwrap_or(default_output) {
         OutputFormat::Chart if !over_time => bail!("a chart requires a range query: omit --instant"),
         OutputFormat::Chart => {
@@ -196,7 +202,8 @@ fn write_records(out: &mut Vec<u8>, args: &Args, screen: &Screen, streams: &[Str
             )
         }
         OutputFormat::Table => {
-            let mut table = Table::new(["time", "stream", "line"].map(|title| (title.to_owned(), ColumnAlignment::Left)));
+            let mut table =
+                Table::new(["time", "stream", "line"].map(|title| (title.to_owned(), ColumnAlignment::Left)));
             for record in records {
                 table.push_level([record.time(), record.labels(), record.line().to_owned()], record.level());
             }

@@ -1,14 +1,15 @@
 //! Restores tenant limits and tokens, and reports what was skipped.
 
 use anyhow::{Context as _, Result, ensure};
-use millpond::backup::{AccessEntry, LimitsPlan, BackupManifest, TokenEntry};
+use millpond::backup::{AccessEntry, BackupManifest, LimitsPlan, TokenEntry};
 use millpond::limits;
-use millpond_api::restore::{RestoredToken, RestoreStep};
+use millpond_api::restore::{RestoreStep, RestoredToken};
 
 use super::RestoreTarget;
 use crate::commands::{NodesArgs, fetch_json, pluralize};
 
-const UNSUPPORTED_VERSION: &str = "the cluster runs an older version that cannot restore tokens and limits: upgrade it first";
+const UNSUPPORTED_VERSION: &str =
+    "the cluster runs an older version that cannot restore tokens and limits: upgrade it first";
 
 /// Returns the warning for a backup from a version that saved neither tokens nor limits.
 pub(super) fn not_saved_warning(manifest: &BackupManifest) -> String {

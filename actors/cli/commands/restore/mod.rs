@@ -22,22 +22,22 @@ use hyper::{Method, StatusCode};
 use millpond::access::AUDIT_TENANT;
 use millpond::backup::replay::{Replay, RestoreRequest};
 use millpond::backup::{
-    LimitsPlan, BackupManifest, RestoreProgress, RetentionEntry, RuleEntry, SegmentEntry, SegmentImage, ShardEntry,
+    BackupManifest, LimitsPlan, RestoreProgress, RetentionEntry, RuleEntry, SegmentEntry, SegmentImage, ShardEntry,
 };
 use millpond::block::l0::BatchEncoder;
 use millpond::config::StoreUrl;
 use millpond::id::{ClusterId, ShardId};
 use millpond::limits;
 use millpond_actors::backup::store::BackupStore;
-use millpond_actors::timestamp;
 use millpond_actors::testbed::observe::{self, ShardView};
+use millpond_actors::timestamp;
 use millpond_api::backup::{BackupReport, RetentionReport, RetentionRuleReport};
 use millpond_api::restore::{RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest};
-use millpond_client::http::{HttpResponse, Client, PushOutcome};
+use millpond_client::http::{Client, HttpResponse, PushOutcome};
 use serde::Deserialize;
 
 use super::backup::{ProgressReporter, select_manifest, store_argument};
-use super::{CredentialsArgs, NodesArgs, fetch_json, pluralize, human_bytes, node_argument, now};
+use super::{CredentialsArgs, NodesArgs, fetch_json, human_bytes, node_argument, now, pluralize};
 
 /// Timeout for one attempt. A node responds with 504 before it expires.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -86,7 +86,7 @@ pub(crate) struct Args {
     #[arg(long)]
     tokens: bool,
     /// How long to retry a request before the restore fails
-    #[arg(long, value_name = "DURATION", default_value = "120s", value_parser = timestamp::parse_duration)]
+    #[arg(long = "patience", value_name = "DURATION", default_value = "120s", value_parser = timestamp::parse_duration)]
     timeout: Duration,
 }
 
@@ -124,7 +124,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         None => check_cluster_empty(&client, &nodes.urls()).await?,
     }
     let mut progress = saved_progress.unwrap_or_else(|| RestoreProgress::new(&manifest.id, cluster, now()));
-    let target = RestoreTarget { client, nodes: nodes.urls(), retry_timeout: args.timeout, backup: manifest.id.clone() };
+    let target =
+        RestoreTarget { client, nodes: nodes.urls(), retry_timeout: args.timeout, backup: manifest.id.clone() };
     let limits = match &saved {
         Some(saved) if !progress.limits => access::plan(&nodes, saved, args.other_retention).await?,
         Some(_) => LimitsPlan::default(),
@@ -414,7 +415,10 @@ mod tests {
             rules: vec![rule(None), rule(Some("acme"))],
         };
         assert!(check_same_retention(Some(&in_backup), Some(&in_backup.clone())).is_ok());
-        assert!(check_same_retention(Some(&in_backup), None).is_ok() && check_same_retention(None, Some(&in_backup)).is_ok());
+        assert!(
+            check_same_retention(Some(&in_backup), None).is_ok()
+                && check_same_retention(None, Some(&in_backup)).is_ok()
+        );
         let message = check_same_retention(Some(&in_backup), Some(&RetentionEntry::default())).unwrap_err().to_string();
         assert!(message.contains("  cluster: kept forever\n"), "{message}");
         let shown = "kept for 30d, at most 500 GiB, {app=\"debug\"} shown for 1d, {app=\"debug\"} of acme shown for 1d";

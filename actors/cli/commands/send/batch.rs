@@ -7,15 +7,15 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use millpond::normalize::Normalizer;
-use millpond::reader::{ReadRecord, LogReader};
+use millpond::reader::{LogReader, ReadRecord};
 use millpond::time::ParsedTime;
 use millpond_client::http::{self, StreamBody};
 use millpond_client::input::Line;
 use tokio::sync::mpsc;
 
-use super::dates::DateOrderDetector;
-use super::key::{InputRegistry, IdempotencyKeys};
 use super::checkpoint::CheckpointFile;
+use super::dates::DateOrderDetector;
+use super::key::{IdempotencyKeys, InputRegistry};
 use super::reading::ParseArgs;
 use crate::commands::{now, selector};
 
@@ -152,8 +152,11 @@ impl Batcher {
         let is_undecided = record.time.is_ambiguous() && self.normalizer.date_order.is_none();
         let is_contrary = matches!(record.time, ParsedTime::Ordered(_, order) if self.normalizer.date_order.is_some_and(|given| given != order));
         self.normalizer.normalize(&mut record);
-        let problems =
-            [(is_undecided, AMBIGUOUS_DATE), (is_contrary, OTHER_ORDER), (record.time == ParsedTime::Invalid, INVALID_TIME)];
+        let problems = [
+            (is_undecided, AMBIGUOUS_DATE),
+            (is_contrary, OTHER_ORDER),
+            (record.time == ParsedTime::Invalid, INVALID_TIME),
+        ];
         if let Some((_, warning)) = problems.into_iter().find(|(has, _)| *has)
             && !self.warned.contains(&warning)
         {
@@ -165,8 +168,9 @@ impl Batcher {
         let (line, is_cut) = Line::from_record(record, &self.labels);
         self.push(&line);
         !is_cut
-            || self
-                .report_problem(format_args!("line {number} is too long: it is stored truncated, with the field `truncated`"))
+            || self.report_problem(format_args!(
+                "line {number} is too long: it is stored truncated, with the field `truncated`"
+            ))
     }
 
     /// Reports a skipped or truncated record, up to `PROBLEMS_LISTED_MAX` per file. Returns false if the sender has stopped.
@@ -228,7 +232,10 @@ impl Batcher {
     pub(super) fn end(&self) {
         if let Some(more) = self.refused.checked_sub(PROBLEMS_LISTED_MAX).filter(|more| *more > 0) {
             // If the sender has stopped, it has already reported why.
-            let _ = self.notify(ReaderEvent::InputLost(format!("{}: {more} more records were truncated or not sent", self.name)));
+            let _ = self.notify(ReaderEvent::InputLost(format!(
+                "{}: {more} more records were truncated or not sent",
+                self.name
+            )));
         }
     }
 }

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use millpond::reader::{ReadRecord, LogReader, ReadError};
+use millpond::reader::{LogReader, ReadError, ReadRecord};
 use millpond::time::{DateEvidence, DateOrder};
 use millpond_client::input;
 

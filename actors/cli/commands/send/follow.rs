@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use millpond::reader::LogReader;
 
-use super::batch::{Batcher, LINGER, ReaderEvent, PendingCheckpoint};
+use super::batch::{Batcher, LINGER, PendingCheckpoint, ReaderEvent};
 use super::checkpoint::{CheckpointFile, FilePosition, encode};
 use super::reading::ParseArgs;
 
@@ -112,7 +112,17 @@ impl FileFollower {
     pub(super) fn new(path: &Path, reading: ParseArgs, position: CheckpointFile, batcher: Batcher) -> Self {
         let position = Arc::new(position);
         let (open, state) = Default::default();
-        Self { path: path.to_owned(), reading, checkpoint_file: position, open, batcher, consumed: 0, state, generation: 0, last_error: None }
+        Self {
+            path: path.to_owned(),
+            reading,
+            checkpoint_file: position,
+            open,
+            batcher,
+            consumed: 0,
+            state,
+            generation: 0,
+            last_error: None,
+        }
     }
 
     /// Follows the path until the sender stops.
@@ -151,7 +161,8 @@ impl FileFollower {
             let named = beside.filter(|entry| entry.metadata().is_ok_and(|metadata| position.may_be_in(&metadata)));
             let files = named.filter_map(|entry| File::open(entry.path()).ok());
             let file = files.into_iter().find(|file| position.is_in(file).unwrap_or(false));
-            if let Some(Ok(open)) = file.map(|file| FollowedFile::new(file, &self.reading, &self.path, Some(position.clone())))
+            if let Some(Ok(open)) =
+                file.map(|file| FollowedFile::new(file, &self.reading, &self.path, Some(position.clone())))
             {
                 self.open.push(open);
             }

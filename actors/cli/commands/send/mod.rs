@@ -4,10 +4,10 @@
 //! retried with the same idempotency key, so it is stored only once.
 
 mod batch;
+mod checkpoint;
 mod dates;
 mod follow;
 mod key;
-mod checkpoint;
 mod reading;
 
 use std::fs::File;
@@ -30,14 +30,14 @@ use millpond_client::http::{PushAck, PushError, Pusher};
 use millpond_client::input;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use self::batch::{Batch, Batcher, LINGER, ReaderEvent};
+use self::checkpoint::CheckpointFile;
 use self::follow::FileFollower;
 use self::key::InputRegistry;
-use self::checkpoint::CheckpointFile;
 use self::reading::{ParseArgs, regular_file};
-use super::{RecordsArgs, pluralize, human_bytes, label_argument};
+use super::{RecordsArgs, human_bytes, label_argument, pluralize};
 
 /// Number of batches to read ahead of the one in flight.
 const BATCHES_AHEAD_MAX: usize = 2;
@@ -96,7 +96,7 @@ pub(crate) struct Args {
     #[arg(long)]
     no_dedup: bool,
     /// How long to retry a batch before failing; with --follow, retries never time out
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = timestamp::parse_duration)]
+    #[arg(long = "patience", value_name = "DURATION", default_value = "60s", value_parser = timestamp::parse_duration)]
     timeout: Duration,
     #[command(flatten)]
     nodes: RecordsArgs,
@@ -195,7 +195,7 @@ fn read(args: &Args, files: Vec<PathBuf>) -> mpsc::Receiver<ReaderEvent> {
 async fn push(pusher: &mut Pusher, batch: &Batch, bar: &ProgressBar) -> Result<PushAck, PushError> {
     let timeout = pusher.retry_timeout;
     let mut pushing = std::pin::pin!(pusher.push_with_key(Some(&batch.key), &batch.body));
-    match timeout(SLOW_BATCH_NOTICE, &mut pushing).await {
+    match tokio::time::timeout(SLOW_BATCH_NOTICE, &mut pushing).await {
         Ok(pushed) => pushed,
         Err(_) => {
             let until = match timeout {
@@ -383,7 +383,9 @@ mod tests {
         drop(sender);
         let (mut records, mut bytes, mut read) = (0, 0, 0);
         while let Some(events) = events.blocking_recv() {
-            let ReaderEvent::Batch(batch) = events else { panic!("the input is valid, so there should be only batches") };
+            let ReaderEvent::Batch(batch) = events else {
+                panic!("the input is valid, so there should be only batches")
+            };
             records += batch.records;
             bytes += batch.line_bytes;
             read += batch.read_bytes;

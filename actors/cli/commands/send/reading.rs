@@ -4,7 +4,7 @@ use std::path::Path;
 
 use clap::Args as ClapArgs;
 use millpond::normalize::{Normalizer, SourceOptions};
-use millpond::reader::{FileOptions, Multiline, LogReader};
+use millpond::reader::{FileOptions, LogReader, Multiline};
 use millpond::time::{DateOrder, TimeContext, Zone};
 use millpond_client::input::{self, Format};
 

@@ -7,25 +7,25 @@ use std::collections::BTreeMap;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use millpond::access::{AccessError, Grant, Principal, Operation, Role, TenantLimits, Token};
+use millpond::access::{AccessError, Grant, Operation, Principal, Role, TenantLimits, Token};
 use millpond::cluster::ClusterCommand;
 use millpond::limits;
 use millpond::matcher::Matcher;
-use millpond::query::parser::parse_selector;
 use millpond::query::filters::StreamPattern;
+use millpond::query::parser::parse_selector;
 use millpond::query::tenant_label::TENANT_LABEL;
 use millpond_api::access::{TenantRequest, TokenReport, TokenRequest};
 use tokio::time::timeout;
 
 use super::cluster::forward_command;
+use crate::context::NodeContext;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::auth::caller_identity;
 use crate::listeners::http::common::body::read_json;
 use crate::listeners::http::common::response::json;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
-use crate::timestamp;
 use crate::secrets;
-use crate::context::NodeContext;
+use crate::timestamp;
 
 pub fn routes(context: NodeContext) -> Routes {
     Routes::builder(RouteClass::Admin, context)
@@ -68,16 +68,28 @@ fn new_token(request: TokenRequest, now: i64) -> Result<Token, RequestError> {
             "`select` matches only stored labels, not `__tenant_id__`: set the token's tenants instead",
         ));
     }
-    let lifetime = request.expires_in.map(|seconds| i64::try_from(u128::from(seconds) * 1_000_000_000).unwrap_or(i64::MAX));
+    let lifetime =
+        request.expires_in.map(|seconds| i64::try_from(u128::from(seconds) * 1_000_000_000).unwrap_or(i64::MAX));
     let grant = Grant { roles: request.roles, tenants: request.tenants, matchers };
-    Ok(Token { name: request.name, grant, created: now, expires: lifetime.map(|lifetime| now.saturating_add(lifetime)) })
+    Ok(Token {
+        name: request.name,
+        grant,
+        created: now,
+        expires: lifetime.map(|lifetime| now.saturating_add(lifetime)),
+    })
 }
 
 /// Proposes a command if the identity is authorized for it.
-async fn propose_as(context: &NodeContext, principal: &Principal, command: ClusterCommand) -> Result<Response, RequestError> {
+async fn propose_as(
+    context: &NodeContext,
+    principal: &Principal,
+    command: ClusterCommand,
+) -> Result<Response, RequestError> {
     // A restricted admin's permissions depend on the existing tokens and limits, so do not authorize against stale state.
     if principal.grant.is_restricted() {
-        timeout(limits::CATCH_UP_WAIT, context.state.freshness().catch_up()).await.map_err(|_| AccessError::StaleClusterState)?;
+        timeout(limits::CATCH_UP_WAIT, context.state.freshness().catch_up())
+            .await
+            .map_err(|_| AccessError::StaleClusterState)?;
     }
     let cluster = context.state.cluster().borrow().clone();
     principal.authorize(cluster.operation(&command))?;
@@ -98,7 +110,8 @@ async fn create(context: NodeContext, request: Request) -> Result<Response, Requ
     let token = new_token(read_json(request).await?, context.env.clock.now())?;
     let secret = secrets::token().map_err(|error| RequestError::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
     let mut report = token_report(&token);
-    let done = propose_as(&context, &principal, ClusterCommand::CreateToken { hash: secrets::hash(&secret), token }).await?;
+    let done =
+        propose_as(&context, &principal, ClusterCommand::CreateToken { hash: secrets::hash(&secret), token }).await?;
     report.token = Some(secret);
     let mut response = json(StatusCode::OK, &report);
     response.extensions_mut().extend(done.extensions().clone());

@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use millpond::config::StoreUrl;
 use millpond::limits;
-use millpond_api::backup::{BackupStarted, BackupRequest};
+use millpond_api::backup::{BackupRequest, BackupStarted};
 
 use crate::backup::{Backups, BeginBackupError};
 use crate::listeners::http::common::response::json;

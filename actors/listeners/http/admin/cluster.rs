@@ -15,7 +15,7 @@ use axum::response::Response;
 use millpond::class::ErrorClass;
 use millpond::cluster::{ClusterCommand, CommandError};
 use millpond::config::{HostPort, Name};
-use millpond::id::{NodeId, ShardId, DataDirId};
+use millpond::id::{DataDirId, NodeId, ShardId};
 use millpond::limits;
 use millpond::placement::{MoveReason, ProposedMove};
 use serde::Deserialize;
@@ -24,6 +24,7 @@ use tokio::time::timeout;
 use super::nodes::upgrade_report;
 use super::ops::crash_status;
 use crate::audit::AuditAction;
+use crate::context::NodeContext;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::body::read_json;
 use crate::listeners::http::common::params::parse_shard;
@@ -31,10 +32,9 @@ use crate::listeners::http::common::response::json;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
 use crate::live::peers::{self, PeerRequestError};
 use crate::messages::append::MetadataOutcome;
-use crate::metadata::propose::{ProposeError, propose_command};
 use crate::metadata::leadership::transfer_leadership;
 use crate::metadata::placer;
-use crate::context::NodeContext;
+use crate::metadata::propose::{ProposeError, propose_command};
 
 pub fn routes(context: NodeContext) -> Routes {
     Routes::builder(RouteClass::Admin, context)
@@ -116,7 +116,9 @@ async fn change_node(context: NodeContext, request: Request) -> Result<Response,
     let action = path_param(&request, "action");
     let node = parse_node(&node)?;
     let command = match action.as_str() {
-        "replace" => ClusterCommand::ReplaceStore { node, store: data_dir(&read_json::<ReplaceNodeBody>(request).await?.store)? },
+        "replace" => {
+            ClusterCommand::ReplaceStore { node, store: data_dir(&read_json::<ReplaceNodeBody>(request).await?.store)? }
+        }
         "drain" => with_empty_body(request, ClusterCommand::DrainNode { node }).await?,
         "undrain" => with_empty_body(request, ClusterCommand::UndrainNode { node }).await?,
         "remove" => with_empty_body(request, ClusterCommand::RemoveNode { node }).await?,
@@ -164,7 +166,9 @@ async fn begin_move(context: NodeContext, request: Request) -> Result<Response, 
     loop {
         attempts += 1;
         let expects = known.borrow_and_update().shards().epoch;
-        let outcome = forward_command(&context, ClusterCommand::BeginMove { shard, add, remove, why, expects }, &[from, to]).await;
+        let outcome =
+            forward_command(&context, ClusterCommand::BeginMove { shard, add, remove, why, expects }, &[from, to])
+                .await;
         let is_retryable = outcome.as_ref().is_err_and(|refused| refused.status == StatusCode::SERVICE_UNAVAILABLE);
         if !is_retryable || attempts == limits::MOVE_ATTEMPTS {
             return outcome;
@@ -214,7 +218,9 @@ async fn rebalance(context: NodeContext, request: Request) -> Result<Response, R
     let expects = plan.epoch;
     let (mut begun, mut refused) = (0, Vec::new());
     for ProposedMove { shard, add, remove, why } in plan.wishes {
-        match check_proposal(propose_command(&context, ClusterCommand::BeginMove { shard, add, remove, why, expects }).await) {
+        match check_proposal(
+            propose_command(&context, ClusterCommand::BeginMove { shard, add, remove, why, expects }).await,
+        ) {
             Ok(()) => begun += 1,
             Err(RequestError { message, .. }) => refused.push(format!("{shard}: {message}")),
         }
@@ -224,7 +230,11 @@ async fn rebalance(context: NodeContext, request: Request) -> Result<Response, R
 }
 
 /// Proposes a command to the metadata group and waits for the result. A rejection becomes a 404 if one of `nodes` is unknown.
-pub(super) async fn forward_command(context: &NodeContext, command: ClusterCommand, nodes: &[NodeId]) -> Result<Response, RequestError> {
+pub(super) async fn forward_command(
+    context: &NodeContext,
+    command: ClusterCommand,
+    nodes: &[NodeId],
+) -> Result<Response, RequestError> {
     check_cluster_version(context, &command)?;
     let description = command.to_string();
     let outcome = propose_command(context, command).await;
@@ -244,7 +254,9 @@ pub(super) async fn forward_command(context: &NodeContext, command: ClusterComma
 
 /// Rejects a command that needs a newer cluster version, because a node that cannot decode a command stops.
 fn check_cluster_version(context: &NodeContext, command: &ClusterCommand) -> Result<(), RequestError> {
-    if context.state.cluster().version() >= command.min_cluster_version() || matches!(command, ClusterCommand::RaiseLevel { .. }) {
+    if context.state.cluster().version() >= command.min_cluster_version()
+        || matches!(command, ClusterCommand::RaiseLevel { .. })
+    {
         return Ok(());
     }
     Err(RequestError::new(StatusCode::CONFLICT, CommandError::ClusterVersionTooLow))
@@ -327,7 +339,8 @@ mod tests {
 
     #[test]
     fn the_status_shows_whether_to_retry() {
-        let refused = |class| check_proposal(Ok(MetadataOutcome::Refused { class, why: "so".to_owned() })).unwrap_err().status;
+        let refused =
+            |class| check_proposal(Ok(MetadataOutcome::Refused { class, why: "so".to_owned() })).unwrap_err().status;
         assert_eq!(refused(ErrorClass::Refuse), StatusCode::CONFLICT);
         assert_eq!(refused(ErrorClass::Retry), StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(check_proposal(Err(ProposeError::NoLeader)).unwrap_err().status, StatusCode::SERVICE_UNAVAILABLE);

@@ -22,6 +22,7 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use super::nodes;
+use crate::context::NodeContext;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::params::RequestParams;
 use crate::listeners::http::common::urls::node_urls;
@@ -29,8 +30,7 @@ use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
 use crate::listeners::http::websocket::PendingWebSocket;
 use crate::live::peers::PeerRequestError;
 use crate::live::table::{RowChanges, VersionedTable};
-use crate::live::{LiveRequest, LiveUpdates, LiveUpdate};
-use crate::context::NodeContext;
+use crate::live::{LiveRequest, LiveUpdate, LiveUpdates};
 
 pub fn routes(live: LiveUpdates) -> Routes {
     let slots = Arc::new(Semaphore::new(limits::WATCHERS_MAX));
@@ -60,7 +60,9 @@ async fn watch((live, slots): (LiveUpdates, Arc<Semaphore>), mut request: Reques
 async fn initial_updates(live: &LiveUpdates) -> Response {
     let cluster = ClusterFeed::default().next(live.context(), false).await;
     let first = |(node, _)| async move {
-        live.next(node, LiveRequest::default()).await.map_or_else(|error| unresponsive_update(node, &error), |(_, update)| update)
+        live.next(node, LiveRequest::default())
+            .await
+            .map_or_else(|error| unresponsive_update(node, &error), |(_, update)| update)
     };
     let nodes = join_all(node_urls(live.context()).into_iter().map(first)).await;
     let texts = cluster.into_iter().chain(nodes).filter_map(|update| match update {
@@ -207,7 +209,11 @@ impl Watcher {
     fn follow_members(&mut self) {
         self.members = node_urls(self.live.context()).into_iter().map(|(node, _)| node).collect();
         for &node in self.members.difference(&self.followed) {
-            self.follow(Feed::Node { node, ask: LiveRequest { gzip: self.gzip, ..LiveRequest::default() }, is_unresponsive: false });
+            self.follow(Feed::Node {
+                node,
+                ask: LiveRequest { gzip: self.gzip, ..LiveRequest::default() },
+                is_unresponsive: false,
+            });
         }
         self.followed.extend(&self.members);
     }

@@ -12,13 +12,14 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use futures_util::future::join_all;
-use millpond::cluster::{ClusterState, ClusterMember, UpgradeStatus};
+use millpond::cluster::{ClusterMember, ClusterState, UpgradeStatus};
 use millpond::id::{NodeId, ReplicaId, ShardId};
 use millpond::placement::{MemberState, Move, ProposedMove};
-use millpond_api::moves::{TransferKind, MoveReport, MoveStage, ProposedMoveReport};
+use millpond_api::moves::{MoveReport, MoveStage, ProposedMoveReport, TransferKind};
 use millpond_api::nodes::{ClusterReport, MemberReport, NodeReport, UpgradeReport};
 use tokio::sync::watch;
 
+use crate::context::NodeContext;
 use crate::links::{PeerReport, PeerState};
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::response::json;
@@ -27,7 +28,6 @@ use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
 use crate::live::peers;
 use crate::metadata::placer;
 use crate::metadata::{self, Handshake};
-use crate::context::NodeContext;
 
 #[derive(Clone, Debug)]
 struct NodesState {
@@ -170,7 +170,9 @@ async fn move_reports(context: &NodeContext, cluster: &ClusterState) -> Vec<Move
             why: active_move.why.to_string(),
             stage: step.as_ref().map_or_else(unknown, ToString::to_string),
             step,
-            copy: transfers.into_iter().find(|transfer| transfer.shard == shard && transfer.kind == TransferKind::Snapshot),
+            copy: transfers
+                .into_iter()
+                .find(|transfer| transfer.shard == shard && transfer.kind == TransferKind::Snapshot),
             shard,
         }
     };
@@ -182,8 +184,9 @@ fn member_report(cluster: &ClusterState, node: NodeId, member: &ClusterMember) -
     let placed = cluster.shards().shards.iter().filter_map(|placement| placement.replicas.get(&node));
     let (lost, held): (Vec<ReplicaId>, Vec<ReplicaId>) =
         placed.copied().partition(|replica| cluster.lost().contains(replica));
-    let joins =
-        |active_move: &&Move| active_move.shard != ShardId::METADATA && active_move.add.is_some_and(|location| location.node == node);
+    let joins = |active_move: &&Move| {
+        active_move.shard != ShardId::METADATA && active_move.add.is_some_and(|location| location.node == node)
+    };
     let metadata = cluster.moves().get(&ShardId::METADATA).and_then(|active_move| active_move.add);
     MemberReport {
         node,
@@ -198,7 +201,8 @@ fn member_report(cluster: &ClusterState, node: NodeId, member: &ClusterMember) -
         joining: cluster.moves().values().filter(joins).count(),
         leads: 0,
         votes: member.state != MemberState::Removed
-            && (cluster.metadata().replicas.contains_key(&node) || metadata.is_some_and(|location| location.node == node)),
+            && (cluster.metadata().replicas.contains_key(&node)
+                || metadata.is_some_and(|location| location.node == node)),
         link: "none".to_owned(),
         reason: None,
         clock_ahead_ms: 0,
@@ -221,7 +225,7 @@ fn link_state(report: &PeerReport) -> (&'static str, Option<String>) {
 #[cfg(test)]
 mod tests {
     use millpond::cluster::{ClusterCommand, cluster_id};
-    use millpond::id::{Epoch, Index, ClusterVersion, ReplicaId, DataDirId};
+    use millpond::id::{ClusterVersion, DataDirId, Epoch, Index, ReplicaId};
     use millpond::placement::{MoveReason, plan_initial};
 
     use super::*;
@@ -229,8 +233,9 @@ mod tests {
     /// Nodes 1 to 3 hold both shards, 4 is new, and shard 0 moves from 1 to 4.
     fn cluster() -> ClusterState {
         let data_dirs: BTreeMap<NodeId, DataDirId> = (1..=3).map(|n| (NodeId(n), DataDirId(u128::from(n)))).collect();
-        let member =
-            |(node, data_dir): (&NodeId, &DataDirId)| (*node, ClusterMember::new(*data_dir, format!("node-{node}:1"), String::new()));
+        let member = |(node, data_dir): (&NodeId, &DataDirId)| {
+            (*node, ClusterMember::new(*data_dir, format!("node-{node}:1"), String::new()))
+        };
         let form = ClusterCommand::Form {
             cluster: cluster_id(&data_dirs),
             members: data_dirs.iter().map(member).collect(),
@@ -272,10 +277,12 @@ mod tests {
     #[test]
     fn an_upgrade_report_lists_blocking_nodes_and_then_the_finish_command() {
         let mut cluster = lost_first();
-        let mut cluster_versions: BTreeMap<NodeId, ClusterVersion> = (1..=3).map(|node| (NodeId(node), ClusterVersion::NEWEST)).collect();
+        let mut cluster_versions: BTreeMap<NodeId, ClusterVersion> =
+            (1..=3).map(|node| (NodeId(node), ClusterVersion::NEWEST)).collect();
         cluster_versions.insert(NodeId(2), ClusterVersion::FIRST);
-        let next_step =
-            |cluster: &ClusterState, cluster_versions: &BTreeMap<NodeId, ClusterVersion>| upgrade_report(&cluster.upgrade_status(cluster_versions)).unfinished();
+        let next_step = |cluster: &ClusterState, cluster_versions: &BTreeMap<NodeId, ClusterVersion>| {
+            upgrade_report(&cluster.upgrade_status(cluster_versions)).unfinished()
+        };
         let waits = "cluster version 1 of 4: node 2 runs an older build, node 4 is not connected";
         assert_eq!(next_step(&cluster, &cluster_versions).as_deref(), Some(waits));
         cluster_versions.extend([(NodeId(2), ClusterVersion::NEWEST), (NodeId(4), ClusterVersion::NEWEST)]);

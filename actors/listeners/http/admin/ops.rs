@@ -20,7 +20,7 @@ use serde::Serialize;
 use tokio::sync::watch;
 
 use crate::backup::Backups;
-use crate::state::NodeState;
+use crate::context::NodeContext;
 use crate::ingest::metrics::IngestMetrics;
 use crate::listeners::http::common::response::json;
 use crate::listeners::http::common::urls::node_urls;
@@ -28,7 +28,7 @@ use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_pa
 use crate::live::peers;
 use crate::metadata::Handshake;
 use crate::metrics::{self, Metrics};
-use crate::context::NodeContext;
+use crate::state::NodeState;
 use crate::supervision::{CrashRefused, TreeHandle};
 
 /// Fetches the supervision tree of another node.
@@ -50,7 +50,8 @@ struct OpsState {
 }
 
 pub fn routes(context: &NodeContext, greeting: watch::Receiver<Arc<Handshake>>, backups: Backups) -> Routes {
-    let (for_urls, for_trees, for_space, node_state) = (context.clone(), context.clone(), context.state.clone(), context.state.clone());
+    let (for_urls, for_trees, for_space, node_state) =
+        (context.clone(), context.clone(), context.state.clone(), context.state.clone());
     routes_for(OpsState {
         tree: context.tree.clone(),
         nodes: Box::new(move || node_urls(&for_urls)),
@@ -234,7 +235,7 @@ mod tests {
 
     use super::*;
     use crate::supervision::tests::test_tree;
-    use crate::supervision::{Actor, ActorError, Address, SelfRef, Root, spawn_root};
+    use crate::supervision::{Actor, ActorError, Address, Root, SelfRef, spawn_root};
     use millpond_client::http::HttpResponse;
 
     struct Idle;

@@ -14,18 +14,18 @@ use millpond::cluster::ClusterCommand;
 use millpond::id::{Index, NodeId, ShardId};
 use millpond::limits;
 use millpond::placement::MemberState;
-use millpond_api::restore::{RestoredToken, RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest};
+use millpond_api::restore::{RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest, RestoredToken};
 use millpond_api::tree::ActorReport;
 use tokio::time::{sleep, timeout};
 
 use super::cluster::forward_command;
 use crate::audit::AuditAction;
+use crate::context::NodeContext;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::body::read_json_limited;
 use crate::listeners::http::common::response::json;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
 use crate::live::peers;
-use crate::context::NodeContext;
 
 pub fn routes(context: NodeContext) -> Routes {
     Routes::builder(RouteClass::Admin, context).post(RESTORE_STEPS_PATH, RequiredAccess::ADMIN, step).build()
@@ -75,7 +75,9 @@ async fn add_tokens(
         let name = token.name.clone();
         match forward_command(context, ClusterCommand::CreateToken { hash, token }, &[]).await {
             Ok(_) => added.push(name),
-            Err(refused) if refused.status == StatusCode::CONFLICT => drop(report.refused.insert(name, refused.message)),
+            Err(refused) if refused.status == StatusCode::CONFLICT => {
+                drop(report.refused.insert(name, refused.message))
+            }
             Err(refused) => return Err(refused),
         }
     }
@@ -85,7 +87,8 @@ async fn add_tokens(
 async fn set_limits(context: &NodeContext, tenants: &BTreeMap<String, TenantLimits>) -> Result<(), RequestError> {
     check_batch(tenants.len())?;
     for (tenant, limits) in tenants {
-        forward_command(context, ClusterCommand::SetTenant { tenant: tenant.clone(), limits: Some(*limits) }, &[]).await?;
+        forward_command(context, ClusterCommand::SetTenant { tenant: tenant.clone(), limits: Some(*limits) }, &[])
+            .await?;
     }
     if tenants.values().all(|limits| limits.retention_seconds.is_none()) {
         return Ok(());
@@ -106,7 +109,9 @@ async fn set_limits(context: &NodeContext, tenants: &BTreeMap<String, TenantLimi
     let members = cluster.members().iter().filter(|(_, member)| member.state != MemberState::Removed);
     let through = cluster.applied();
     let waits = members.map(|(node, _)| *node).filter(|node| *node != context.env.node).map(|node| async move {
-        timeout(limits::ACCESS_APPLIED_WITHIN, wait_until_applied(context, node, through)).await.map_err(|_| lag_error(node))
+        timeout(limits::ACCESS_APPLIED_WITHIN, wait_until_applied(context, node, through))
+            .await
+            .map_err(|_| lag_error(node))
     });
     join_all(waits).await.into_iter().collect()
 }

@@ -8,11 +8,11 @@ use millpond::id::{NodeId, ReplicaId, ShardId};
 use millpond_api::replicas::{FollowerStatus, ReplicaPhase, ReplicaRole, ReplicaStatus};
 use serde::Serialize;
 
-use crate::state::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
+use crate::context::NodeContext;
 use crate::listeners::http::common::response::json;
 use crate::listeners::http::common::urls::node_url;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
-use crate::context::NodeContext;
+use crate::state::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
 
 /// One item of the response to `GET /api/v1/shards`.
 #[derive(Debug, Serialize)]
@@ -63,7 +63,8 @@ fn report(context: &NodeContext, replica_report: ReplicaReport) -> ShardReport {
 }
 
 async fn replicas(context: NodeContext, _: Request) -> Response {
-    let replicas = context.state.shards().statuses().into_iter().chain(context.state.shards().status(ShardId::METADATA));
+    let replicas =
+        context.state.shards().statuses().into_iter().chain(context.state.shards().status(ShardId::METADATA));
     json(StatusCode::OK, &replicas.map(replica_status).collect::<Vec<_>>())
 }
 

@@ -102,7 +102,12 @@ impl HttpBody for CheckedBody {
             if let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(cx) {
                 return Poll::Ready(frame);
             }
-            ready!(this.next_check.get_or_insert_with(|| Box::pin(sleep(limits::CREDENTIALS_CHECK_EVERY))).as_mut().poll(cx));
+            ready!(
+                this.next_check
+                    .get_or_insert_with(|| Box::pin(sleep(limits::CREDENTIALS_CHECK_EVERY)))
+                    .as_mut()
+                    .poll(cx)
+            );
             this.next_check = None;
         }
     }
@@ -131,7 +136,9 @@ mod tests {
         let revoked = Arc::new(AtomicBool::new(false));
         let seen = Arc::clone(&revoked);
         let credentials =
-            Credentials::new(move || if seen.load(Ordering::Relaxed) { Err(AccessError::UnknownToken) } else { Ok(()) });
+            Credentials::new(
+                move || if seen.load(Ordering::Relaxed) { Err(AccessError::UnknownToken) } else { Ok(()) },
+            );
         let frames = stream::repeat(Ok::<_, Infallible>(Bytes::from_static(b"a"))).take(frames);
         let body = credentials.limit_response(Body::from_stream(frames.chain(stream::pending())));
         (credentials, revoked, body)

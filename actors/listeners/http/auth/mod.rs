@@ -20,15 +20,15 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use self::credentials::Credentials;
-use crate::state::NodeState;
 use crate::clock::Clock;
+use crate::context::NodeContext;
 use crate::issuers::Issuers;
 use crate::listeners::http::common::headers::tenant_header;
 use crate::listeners::http::common::params::decode_segment;
 use crate::listeners::http::routes::RequiredAccess;
 use crate::listeners::metrics::ListenerMetrics;
 use crate::secrets;
-use crate::context::NodeContext;
+use crate::state::NodeState;
 use crate::tls::role_name;
 
 /// The header in which Datadog's clients send their token.
@@ -103,7 +103,11 @@ impl Authenticator {
         if !self.is_enabled || is_open {
             return Ok((Arc::clone(&self.anonymous), Credentials::default()));
         }
-        let token = presented_token(&parts.headers).map(|text| PresentedToken { hash: secrets::hash(&text), text, from: connection.address });
+        let token = presented_token(&parts.headers).map(|text| PresentedToken {
+            hash: secrets::hash(&text),
+            text,
+            from: connection.address,
+        });
         let identify = || match &token {
             Some(token) => self.identify_token(token),
             None => self.identify_certificate(connection).ok_or(AccessError::MissingCredentials),
@@ -117,8 +121,9 @@ impl Authenticator {
         };
         authorize(&principal, parts, access)?;
         let guard = Arc::clone(self);
-        let credentials =
-            token.map_or_else(Credentials::default, |token| Credentials::new(move || guard.identify_token(&token).map(drop)));
+        let credentials = token.map_or_else(Credentials::default, |token| {
+            Credentials::new(move || guard.identify_token(&token).map(drop))
+        });
         Ok((Arc::new(principal), credentials))
     }
 
@@ -155,7 +160,9 @@ impl Authenticator {
                     () = self.node_state.freshness().catch_up() => {}
                 }
             };
-            outcome = timeout(limits::CATCH_UP_WAIT, decided).await.map_or(Err(AccessError::StaleClusterState), |()| identify());
+            outcome = timeout(limits::CATCH_UP_WAIT, decided)
+                .await
+                .map_or(Err(AccessError::StaleClusterState), |()| identify());
         }
         while matches!(outcome, Err(AccessError::UnknownSigningKey { .. } | AccessError::KeysNotFetched { .. }))
             && timeout_at(until, self.issuers.changed()).await.is_ok()
@@ -225,7 +232,8 @@ fn authorize(principal: &Principal, parts: &request::Parts, access: RequiredAcce
 /// Changes a Basic challenge to a Bearer challenge if the request used a Bearer token. Otherwise a browser would show its own password
 /// dialog over the web page.
 pub(super) fn adjust_challenge(request_headers: &HeaderMap, response_headers: &mut HeaderMap) {
-    let is_bearer = request_headers.get(header::AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Bearer "));
+    let is_bearer =
+        request_headers.get(header::AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Bearer "));
     if let Some(adjust_challenge) = response_headers.get_mut(header::WWW_AUTHENTICATE).filter(|_| is_bearer) {
         *adjust_challenge = HeaderValue::from_static("Bearer realm=\"millpond\"");
     }

@@ -154,7 +154,9 @@ mod tests {
 
     #[test]
     fn names_and_values_are_decoded_and_may_repeat() {
-        let params = RequestParams::from_query(Some("match%5B%5D=%7Ba%3D%22b%22%7D&match[]={c}&x=1+2&empty=&flag=true")).unwrap();
+        let params =
+            RequestParams::from_query(Some("match%5B%5D=%7Ba%3D%22b%22%7D&match[]={c}&x=1+2&empty=&flag=true"))
+                .unwrap();
         assert_eq!(params.all(&["match[]", "match"]).collect::<Vec<_>>(), ["{a=\"b\"}", "{c}"]);
         assert_eq!(params.get("x"), Some("1 2"));
         assert_eq!(params.get("empty"), None);
@@ -173,7 +175,10 @@ mod tests {
         let params = RequestParams::from_request(post(form, "b=2".into())).await.unwrap();
         assert_eq!((params.get("a"), params.get("b")), (Some("1"), Some("2")));
         let large = "x".repeat(limits::FORM_BYTES_MAX + 1);
-        assert_eq!(RequestParams::from_request(post(form, large)).await.unwrap_err().status, StatusCode::PAYLOAD_TOO_LARGE);
+        assert_eq!(
+            RequestParams::from_request(post(form, large)).await.unwrap_err().status,
+            StatusCode::PAYLOAD_TOO_LARGE
+        );
         let json = RequestParams::from_request(post("application/json", "{}".into())).await.unwrap_err();
         assert_eq!(json.status, StatusCode::UNSUPPORTED_MEDIA_TYPE);
     }

@@ -4,12 +4,16 @@ use millpond::config::TlsMode;
 use millpond::id::NodeId;
 use millpond::placement::MemberState;
 
-use crate::metadata;
 use crate::context::NodeContext;
+use crate::metadata;
 
 /// Returns a node's URL, from the address that the node announced or else from this node's configuration.
 pub fn node_url(context: &NodeContext, node: NodeId) -> Option<String> {
-    let announced = if node == context.env.node { Some(metadata::http_address(context)) } else { context.state.peers().http_address(node) };
+    let announced = if node == context.env.node {
+        Some(metadata::http_address(context))
+    } else {
+        context.state.peers().http_address(node)
+    };
     let configured = || Some(context.config.cluster.node(node)?.http.as_str().to_owned());
     // Use plain HTTP until TLS is mandatory, because other nodes may not support it yet.
     let requires_tls = context.config.node.tls.as_ref().is_some_and(|tls| tls.clients == TlsMode::Only);

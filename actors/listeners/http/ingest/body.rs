@@ -8,10 +8,10 @@ use hyper::body::Frame;
 use millpond::limits;
 use tokio::time::{Instant, timeout};
 
+use crate::context::memory::MemoryReservation;
 use crate::ingest::REQUEST_MEMORY_FULL;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::body::drain;
-use crate::context::memory::MemoryReservation;
 
 /// Reads the body of a probe. Returns no bytes if it is large or slow, as an index template may be.
 pub(super) async fn read_probe_body(mut body: Body) -> Bytes {

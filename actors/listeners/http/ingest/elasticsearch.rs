@@ -8,16 +8,16 @@ use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use millpond::access::Principal;
-use millpond::protocol::{BulkAction, BodyKind, BulkOutcome, BulkItem, RejectionReason};
+use millpond::protocol::{BodyKind, BulkAction, BulkItem, BulkOutcome, RejectionReason};
 use serde_json::{Value, json};
 
 use super::request::{content, preset};
+use crate::context::NodeContext;
 use crate::ingest::SubmissionContent;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::params::{RequestParams, decode_segment};
 use crate::listeners::http::common::urls::node_urls;
 use crate::listeners::ingest_handler::{IngestHandler, IngestResultRef, stored_result};
-use crate::context::NodeContext;
 
 /// The version to report. Version 8 clients accept it, and version 9 clients accept the last 8.x release.
 const VERSION: &str = "8.19.0";
@@ -66,7 +66,9 @@ pub(super) fn read_document(parts: &Parts, identity: &Principal) -> Result<Submi
     for (name, at) in [("index", 0), ("id", 2)] {
         preset.defaults.extend(segment(parts, at).map(decode_segment).transpose()?.map(|value| (name, value.into())));
     }
-    if segment(parts, 1) == Some("_create") || RequestParams::from_query(parts.uri.query())?.get("op_type") == Some("create") {
+    if segment(parts, 1) == Some("_create")
+        || RequestParams::from_query(parts.uri.query())?.get("op_type") == Some("create")
+    {
         preset.defaults.push(("action", "create".into()));
     }
     content(parts, identity, BodyKind::Document, preset)
@@ -125,7 +127,8 @@ pub(super) fn respond_bulk(_: &Parts, result: IngestResultRef<'_>) -> Response {
         Ok(items) => items,
         Err(refused) => return failure(&refused),
     };
-    let mut body = format!(r#"{{"took":0,"errors":{},"items":["#, items.iter().any(|item| item_result(item).1.is_err()));
+    let mut body =
+        format!(r#"{{"took":0,"errors":{},"items":["#, items.iter().any(|item| item_result(item).1.is_err()));
     for same in items.chunk_by(|one, other| one == other) {
         let start = body.len();
         let _ = write!(body, r#"{{"{}":{}}},"#, same[0].action.name(), format_item(&same[0]));
@@ -166,7 +169,8 @@ fn nodes(parts: &Parts, context: &NodeContext) -> Value {
     let header_value =
         |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok()).filter(|value| !value.is_empty());
     if let Some(host) = header_value("host") {
-        let is_tls = header_value("x-forwarded-proto").map_or(context.config.node.tls.is_some(), |scheme| scheme == "https");
+        let is_tls =
+            header_value("x-forwarded-proto").map_or(context.config.node.tls.is_some(), |scheme| scheme == "https");
         let has_port = host.rsplit(']').next().is_some_and(|rest| rest.contains(':'));
         let used = if has_port { host.to_owned() } else { format!("{host}:{}", if is_tls { 443 } else { 80 }) };
         if !addresses.contains(&used) {
@@ -211,5 +215,8 @@ pub(super) fn probe(parts: &Parts, _: &[u8], ingest: &IngestHandler) -> Response
 /// Reports that no index exists, so that a health check with a wrong path fails. Acknowledges the creation of any index.
 pub(super) fn index(parts: &Parts, _: &[u8], _: &IngestHandler) -> Response {
     let status = if parts.method == Method::HEAD { StatusCode::NOT_FOUND } else { StatusCode::OK };
-    respond(status, json!({ "acknowledged": true, "shards_acknowledged": true, "index": segment(parts, 0) }).to_string())
+    respond(
+        status,
+        json!({ "acknowledged": true, "shards_acknowledged": true, "index": segment(parts, 0) }).to_string(),
+    )
 }

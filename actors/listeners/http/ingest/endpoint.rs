@@ -15,9 +15,9 @@ use futures_util::future::BoxFuture;
 use millpond::access::Principal;
 use millpond::protocol::{ContentEncoding, Framing, SHARDS_HEADER};
 
-use super::body::{declared_length, read_probe_body, read};
+use super::body::{declared_length, read, read_probe_body};
 use super::journald;
-use crate::ingest::{SubmissionContent, IngestResult};
+use crate::ingest::{IngestResult, SubmissionContent};
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::body::drain;
 use crate::listeners::http::routes::Handler;
@@ -66,7 +66,9 @@ impl IngestEndpoint {
             Mode::Probe(probe) => return probe(&parts, &read_probe_body(body).await, &self.ingest),
             Mode::Whole(read) => read(&parts, &principal),
             Mode::Upload(read) => match read(&parts, &principal) {
-                Ok(SubmissionContent::Client { tenant, preset, retries, encoding: ContentEncoding::Identity, .. }) => {
+                Ok(SubmissionContent::Client {
+                    tenant, preset, retries, encoding: ContentEncoding::Identity, ..
+                }) => {
                     let (relay, mut body) =
                         (Relay::new(IngestHandler::clone(&self.ingest), Framing::Journal, &tenant, preset), body);
                     // Boxed to keep the future of every other push small. The relay updates the metrics.
@@ -86,9 +88,14 @@ impl IngestEndpoint {
     }
 
     /// Admits a request, reads its body, and waits for the result of storing it.
-    async fn store(&self, content: Result<SubmissionContent, RequestError>, body: Body) -> Result<IngestResult, RequestError> {
-        let admitted =
-            content.and_then(|content| Ok((self.ingest.check_rate_limit(content)?, self.ingest.admit(declared_length(&body)?)?)));
+    async fn store(
+        &self,
+        content: Result<SubmissionContent, RequestError>,
+        body: Body,
+    ) -> Result<IngestResult, RequestError> {
+        let admitted = content.and_then(|content| {
+            Ok((self.ingest.check_rate_limit(content)?, self.ingest.admit(declared_length(&body)?)?))
+        });
         let (content, mut charge) = match admitted {
             Ok(admitted) => admitted,
             Err(refused) => {

@@ -16,12 +16,12 @@ use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::request::{content, preset};
-use crate::ingest::{SubmissionContent, IngestResult, RetryDetection, IngestStatus};
+use crate::ingest::{IngestResult, IngestStatus, RetryDetection, SubmissionContent};
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::headers::header_text;
-use crate::listeners::stream_buffer::Flush;
 use crate::listeners::ingest_handler::{IngestResultRef, stored_result};
 use crate::listeners::relay::{Relay, ResendPolicy};
+use crate::listeners::stream_buffer::Flush;
 
 const TYPE: &str = "application/vnd.fdo.journal";
 
@@ -34,7 +34,11 @@ pub(super) fn read(parts: &Parts, identity: &Principal) -> Result<SubmissionCont
 }
 
 /// Stores a body of any length. Reading pauses while a batch is being stored.
-pub(super) async fn upload(relay: &Relay, retries: RetryDetection, body: &mut Body) -> Result<IngestResult, RequestError> {
+pub(super) async fn upload(
+    relay: &Relay,
+    retries: RetryDetection,
+    body: &mut Body,
+) -> Result<IngestResult, RequestError> {
     let (mut inbox, mut last_received) = (relay.inbox(), Instant::now());
     let mut upload = Upload { relay, retries, all: IngestResult::empty(IngestStatus::Stored) };
     loop {
@@ -52,7 +56,10 @@ pub(super) async fn upload(relay: &Relay, retries: RetryDetection, body: &mut Bo
                 last_received = Instant::now();
                 Flush::Full
             }
-            Err(_) if last_received.elapsed() < if inbox.len() > 0 { limits::BODY_TIMEOUT } else { limits::KEEP_ALIVE } => {
+            Err(_)
+                if last_received.elapsed()
+                    < if inbox.len() > 0 { limits::BODY_TIMEOUT } else { limits::KEEP_ALIVE } =>
+            {
                 Flush::Paused
             }
             Err(_) => return Err(RequestError::new(StatusCode::REQUEST_TIMEOUT, "the request body has stalled")),
@@ -79,7 +86,10 @@ impl Upload<'_> {
         self.retries.position = xxh3_64_with_seed(&batch, self.retries.position).max(1);
         let stored = self.relay.store(batch, entries, ResendPolicy::Upload(self.retries.clone())).await?;
         if !stored.is_complete() {
-            return Err(RequestError::new(StatusCode::TOO_MANY_REQUESTS, stored.rejection_message().unwrap_or_default()));
+            return Err(RequestError::new(
+                StatusCode::TOO_MANY_REQUESTS,
+                stored.rejection_message().unwrap_or_default(),
+            ));
         }
         self.all.add(stored);
         Ok(())

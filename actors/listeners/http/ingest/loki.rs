@@ -30,16 +30,20 @@ fn text(status: StatusCode, why: &str) -> Response {
 #[cfg(test)]
 mod tests {
     use http_body_util::BodyExt;
-    use millpond::protocol::{TimestampBounds, BodyKind, decode};
+    use millpond::protocol::{BodyKind, TimestampBounds, decode};
 
     use super::*;
-    use crate::ingest::{OverStreamLimit, IngestResult, IngestStatus};
+    use crate::ingest::{IngestResult, IngestStatus, OverStreamLimit};
     use crate::listeners::error::RequestError;
 
     fn ingest_result(verdict: IngestStatus, body: &'static str) -> IngestResult {
-        let handler =
-            decode(BodyKind::Json, &body.into(), &TimestampBounds { now: 0, latest: 0, oldest: None }, &Default::default())
-                .unwrap();
+        let handler = decode(
+            BodyKind::Json,
+            &body.into(),
+            &TimestampBounds { now: 0, latest: 0, oldest: None },
+            &Default::default(),
+        )
+        .unwrap();
         let (accepted, refusals) = (handler.accepted, handler.refusals);
         IngestResult { accepted, refusals, ..IngestResult::empty(verdict) }
     }
@@ -54,7 +58,8 @@ mod tests {
     async fn push_responses_match_those_of_loki() {
         let stored = respond(Ok(&ingest_result(IngestStatus::Stored, "{\"msg\":\"x\"}")));
         assert_eq!(status_and_text(stored).await, (204, String::new()));
-        let (status, text) = status_and_text(respond(Ok(&ingest_result(IngestStatus::Stored, "{\"msg\":\"x\"}\nbad")))).await;
+        let (status, text) =
+            status_and_text(respond(Ok(&ingest_result(IngestStatus::Stored, "{\"msg\":\"x\"}\nbad")))).await;
         assert_eq!(status, 400);
         assert!(text.starts_with("1 records stored, 1 records refused:\nline 2, column 1: "), "{text}");
         let (status, text) = status_and_text(respond(Ok(&ingest_result(IngestStatus::TimedOut, "bad")))).await;
@@ -62,7 +67,11 @@ mod tests {
         assert!(text.contains("send the request again") && text.contains("line 1"), "{text}");
         let examples = vec!["{app=\"new\"}".to_owned()];
         let over_stream_limit = OverStreamLimit { records: 2, streams: 1, examples, on_earlier_attempt: false };
-        let (status, text) = status_and_text(respond(Ok(&IngestResult { over_stream_limit, ..ingest_result(IngestStatus::Stored, "{\"msg\":\"x\"}") }))).await;
+        let (status, text) = status_and_text(respond(Ok(&IngestResult {
+            over_stream_limit,
+            ..ingest_result(IngestStatus::Stored, "{\"msg\":\"x\"}")
+        })))
+        .await;
         assert!(status == 400 && text.starts_with("1 records stored, 2 records of 1 new streams refused: "), "{text}");
         assert!(text.ends_with("\n{app=\"new\"}\n"), "{text}");
         let refused = RequestError::new(StatusCode::PAYLOAD_TOO_LARGE, "too much");

@@ -20,12 +20,13 @@ use millpond::protocol::BodyKind;
 use self::elasticsearch as es;
 use self::endpoint::Mode::{self, Probe, Upload, Whole};
 use self::endpoint::{FormatResponse, IngestEndpoint, ReadHead};
-use self::request::{restore_content, content_from_type};
+use self::request::{content_from_type, restore_content};
 use crate::listeners::http::routes::{Handler, RequiredAccess, RouteClass, Routes};
 use crate::listeners::ingest_handler::IngestHandler;
 
 const PUSH: ReadHead = |parts, identity| content_from_type(parts, identity, BodyKind::of_push, true);
-const RECORDS: ReadHead = |parts, identity| content_from_type(parts, identity, BodyKind::of_records, records::allows_partial(parts));
+const RECORDS: ReadHead =
+    |parts, identity| content_from_type(parts, identity, BodyKind::of_records, records::allows_partial(parts));
 const RESTORE: ReadHead = |parts, _| restore_content(&parts.headers);
 
 /// Returns the ingest routes. The busiest come first, because routes are matched in order.

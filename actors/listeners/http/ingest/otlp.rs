@@ -18,7 +18,7 @@ use prost::Message;
 use serde_json::json;
 
 use super::request::{content, preset};
-use crate::ingest::{SubmissionContent, IngestResult};
+use crate::ingest::{IngestResult, SubmissionContent};
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::headers::header_text;
 use crate::listeners::http::common::response::json as answer_json;
@@ -71,8 +71,9 @@ impl ExportResponse {
     fn of(stored: &IngestResult) -> Self {
         // A count of zero would be read as only a warning. The number of records that an earlier attempt rejected is unknown, so it counts
         // as one.
-        let rejected_log_records =
-            (stored.refusals.total() + stored.over_stream_limit.records + usize::from(stored.over_stream_limit.on_earlier_attempt)) as u64;
+        let rejected_log_records = (stored.refusals.total()
+            + stored.over_stream_limit.records
+            + usize::from(stored.over_stream_limit.on_earlier_attempt)) as u64;
         Self {
             partial_success: stored
                 .rejection_message()

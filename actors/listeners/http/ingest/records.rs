@@ -26,7 +26,7 @@ struct RecordsResponse<'a> {
     accepted: usize,
     refused_count: usize,
     refused: Vec<RejectedLine>,
-    #[serde(skip_serializing_if = "is_none")]
+    #[serde(skip_serializing_if = "is_zero_count")]
     times_not_understood: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<&'a str>,
@@ -59,7 +59,12 @@ impl From<&RecordRejection> for RejectedLine {
 pub(super) fn respond(result: IngestResultRef<'_>) -> Response {
     let ingest_result = match result {
         Ok(ingest_result) => ingest_result,
-        Err(refused) => return json(refused.status, &RecordsResponse { error: Some(&refused.message), ..RecordsResponse::default() }),
+        Err(refused) => {
+            return json(
+                refused.status,
+                &RecordsResponse { error: Some(&refused.message), ..RecordsResponse::default() },
+            );
+        }
     };
     let (status, error) = match failure_status(&ingest_result.status) {
         Some((status, why)) => (status, Some(why)),
@@ -87,15 +92,19 @@ pub(super) fn respond(result: IngestResultRef<'_>) -> Response {
 mod tests {
     use axum::extract::Request;
     use http_body_util::BodyExt;
-    use millpond::protocol::{TimestampBounds, BodyKind, decode};
+    use millpond::protocol::{BodyKind, TimestampBounds, decode};
 
     use super::*;
     use crate::ingest::{IngestResult, IngestStatus};
 
     async fn status_and_json(verdict: IngestStatus, accepted: usize, body: &'static str) -> (u16, serde_json::Value) {
-        let handler =
-            decode(BodyKind::Json, &body.into(), &TimestampBounds { now: 0, latest: 0, oldest: None }, &Default::default())
-                .unwrap();
+        let handler = decode(
+            BodyKind::Json,
+            &body.into(),
+            &TimestampBounds { now: 0, latest: 0, oldest: None },
+            &Default::default(),
+        )
+        .unwrap();
         let ingest_result = IngestResult { accepted, refusals: handler.refusals, ..IngestResult::empty(verdict) };
         let response = respond(Ok(&ingest_result));
         let status = response.status().as_u16();

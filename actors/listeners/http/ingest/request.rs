@@ -4,9 +4,9 @@ use axum::http::{HeaderMap, StatusCode, header, request};
 use millpond::access::Principal;
 use millpond::id::IdempotencyKey;
 use millpond::limits;
-use millpond::protocol::{BodyKind, ContentEncoding, LENIENT_HEADER, DecodeOptions, ProtocolError};
+use millpond::protocol::{BodyKind, ContentEncoding, DecodeOptions, LENIENT_HEADER, ProtocolError};
 
-use crate::ingest::{SubmissionContent, RetryDetection};
+use crate::ingest::{RetryDetection, SubmissionContent};
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::headers::{header_text, tenant_header};
 use crate::listeners::http::common::params::RequestParams;
@@ -28,7 +28,13 @@ pub(super) fn content_from_type(
 ) -> Result<SubmissionContent, RequestError> {
     let kind = kind(header_text(&parts.headers, header::CONTENT_TYPE.as_str())?)?;
     let lenient = parse_bool(LENIENT_HEADER, header_text(&parts.headers, LENIENT_HEADER)?)?.unwrap_or(false);
-    content_with_encoding(parts, principal, (kind, header::CONTENT_ENCODING.as_str()), partial, DecodeOptions { lenient, ..DecodeOptions::default() })
+    content_with_encoding(
+        parts,
+        principal,
+        (kind, header::CONTENT_ENCODING.as_str()),
+        partial,
+        DecodeOptions { lenient, ..DecodeOptions::default() },
+    )
 }
 
 /// Describes a body of a known format. `encoding` is the name of the header that gives its compression.
@@ -45,7 +51,11 @@ fn content_with_encoding(
         tenant: principal.write_tenant(tenant_header(headers)?)?.into(),
         kind,
         encoding: ContentEncoding::from_header(header_text(headers, encoding)?)?,
-        retries: RetryDetection { key: idempotency_key(headers)?, equal_is_new: !should_deduplicate(parts)?, ..RetryDetection::default() },
+        retries: RetryDetection {
+            key: idempotency_key(headers)?,
+            equal_is_new: !should_deduplicate(parts)?,
+            ..RetryDetection::default()
+        },
         partial,
         preset: DecodeOptions { times, ..preset },
     })
@@ -164,13 +174,19 @@ mod tests {
             retries: RetryDetection::default(),
             partial: false,
         };
-        assert_eq!(content_from_type(&parts(&[]), &Principal::anonymous_admin(), BodyKind::of_records, false), Ok(bare));
+        assert_eq!(
+            content_from_type(&parts(&[]), &Principal::anonymous_admin(), BodyKind::of_records, false),
+            Ok(bare)
+        );
     }
 
     #[test]
     fn a_restore_request_needs_a_hexadecimal_key() {
         let key = format!("{:032x}", 7);
-        assert_eq!(restore_content(&headers(&[("idempotency-key", &key)])), Ok(SubmissionContent::Restored { key: IdempotencyKey(7) }));
+        assert_eq!(
+            restore_content(&headers(&[("idempotency-key", &key)])),
+            Ok(SubmissionContent::Restored { key: IdempotencyKey(7) })
+        );
         for bad in ["7", "", &key.replace('7', "x"), &format!("{key}0")] {
             assert_eq!(restore_content(&headers(&[("idempotency-key", bad)])).unwrap_err().status, 400, "{bad:?}");
         }

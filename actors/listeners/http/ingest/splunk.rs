@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::request::{content, preset};
-use crate::ingest::{SubmissionContent, IngestResult};
+use crate::ingest::{IngestResult, SubmissionContent};
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::params::RequestParams;
 use crate::listeners::http::common::response::json as answer_json;

@@ -6,7 +6,9 @@ use millpond::query::QueryError;
 use millpond::query::plan::{Direction, Query, RangeParameters, StreamsResultKind};
 use millpond::query::time::parse_duration;
 
-use super::request::{QueryContext, INSTANT, LABELS_RANGE_DEFAULT, RANGE, RANGE_DEFAULT, run_query, selectors, query_text, time};
+use super::request::{
+    INSTANT, LABELS_RANGE_DEFAULT, QueryContext, RANGE, RANGE_DEFAULT, query_text, run_query, selectors, time,
+};
 use crate::listeners::http::common::params::RequestParams;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
 use crate::query::QueryAdmission;
@@ -62,11 +64,15 @@ async fn labels(admission: QueryAdmission, request: Request) -> Response {
 
 async fn values(admission: QueryAdmission, request: Request) -> Response {
     let name = path_param(&request, "name");
-    run_query(&admission, "values", request, |context| streams(context, StreamsResultKind::Values(name), &["query"])).await
+    run_query(&admission, "values", request, |context| streams(context, StreamsResultKind::Values(name), &["query"]))
+        .await
 }
 
 async fn series(admission: QueryAdmission, request: Request) -> Response {
-    run_query(&admission, "series", request, |context| streams(context, StreamsResultKind::Series, &["match[]", "match"])).await
+    run_query(&admission, "series", request, |context| {
+        streams(context, StreamsResultKind::Series, &["match[]", "match"])
+    })
+    .await
 }
 
 fn streams(context: &QueryContext, want: StreamsResultKind, names: &[&str]) -> Result<Query, QueryError> {

@@ -15,7 +15,7 @@ use millpond::query::plan::Query;
 use millpond::query::time::parse_duration;
 use serde_json::{Value, json};
 
-use super::request::{QueryContext, LABELS_RANGE_DEFAULT, RANGE_DEFAULT, run_query, selectors, query_text};
+use super::request::{LABELS_RANGE_DEFAULT, QueryContext, RANGE_DEFAULT, query_text, run_query, selectors};
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::params::RequestParams;
 use crate::listeners::http::common::response::json as answer_json;
@@ -91,8 +91,10 @@ async fn values(admission: QueryAdmission, request: Request) -> Response {
 
 fn fields_query(context: &QueryContext, field: Option<String>) -> Result<Query, QueryError> {
     let (start, end) = context.range(RANGE_DEFAULT)?;
-    let limit =
-        context.params.number("limit")?.map_or_else(|| context.params.number("field_limit"), |limit| Ok(Some(limit)))?;
+    let limit = context
+        .params
+        .number("limit")?
+        .map_or_else(|| context.params.number("field_limit"), |limit| Ok(Some(limit)))?;
     let parameters = FieldParameters { start, end, line_limit: context.params.number("line_limit")?, limit };
     Query::detected_fields(query_text(&context.params), field, parameters)
 }

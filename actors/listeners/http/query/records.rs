@@ -10,10 +10,10 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use millpond::limits;
 use millpond::query::QueryError;
-use millpond::query::responses::{offsets_json, offsets_ndjson};
 use millpond::query::merge::{ResultRecord, records as answer_records};
 use millpond::query::partial::{PartialData, PartialRecords, PartialResult};
 use millpond::query::plan::OffsetQuery;
+use millpond::query::responses::{offsets_json, offsets_ndjson};
 use tokio::time::Instant;
 
 use super::request::scope;
@@ -22,7 +22,7 @@ use crate::listeners::error::RequestError;
 use crate::listeners::http::common::params::{RequestParams, parse_shard};
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
 use crate::query::metrics::QueryMetrics;
-use crate::query::{RecordPage, QueryAdmission, ReadSource};
+use crate::query::{QueryAdmission, ReadSource, RecordPage};
 
 const LIMIT_DEFAULT: u64 = 1_000;
 

@@ -9,8 +9,8 @@ use axum::response::{IntoResponse as _, Response};
 use millpond::access::AccessError;
 use millpond::id::ClusterVersion;
 use millpond::query::QueryError;
-use millpond::query::responses::LabelEncoding;
 use millpond::query::plan::Query;
+use millpond::query::responses::LabelEncoding;
 use millpond::query::tenant_label::TENANT_LABEL;
 use millpond::query::time::{parse_duration, parse_time};
 use millpond::retention::HiddenRecords;
@@ -68,13 +68,22 @@ impl QueryContext {
 pub(super) fn scope(admission: &QueryAdmission, request: &Request) -> Result<QueryScope, RequestError> {
     let principal = caller_identity(request)?;
     let tenant = principal.query_tenants(tenant_header(request.headers())?)?;
-    let (restrictions, cluster_version) = (HiddenRecords::all_except(&principal.grant.matchers), admission.context().state.cluster().version());
-    let scope = QueryScope { principal: Arc::clone(&principal.name), tenant: tenant.map(Into::into), restrictions, tenant_label: false };
+    let (restrictions, cluster_version) =
+        (HiddenRecords::all_except(&principal.grant.matchers), admission.context().state.cluster().version());
+    let scope = QueryScope {
+        principal: Arc::clone(&principal.name),
+        tenant: tenant.map(Into::into),
+        restrictions,
+        tenant_label: false,
+    };
     if scope.has_several_tenants() && cluster_version < ClusterVersion::ACCESS {
         let why = "queries across several tenants are available after `millpond upgrade finish`";
         return Err(RequestError::new(StatusCode::CONFLICT, why));
     }
-    Ok(QueryScope { tenant_label: scope.has_several_tenants() && cluster_version >= ClusterVersion::TENANT_LABEL, ..scope })
+    Ok(QueryScope {
+        tenant_label: scope.has_several_tenants() && cluster_version >= ClusterVersion::TENANT_LABEL,
+        ..scope
+    })
 }
 
 /// Checks a request that mentions the tenant label. During an upgrade, shards do not add the label, so the result would be wrong.

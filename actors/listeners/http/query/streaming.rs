@@ -43,8 +43,11 @@ async fn watch(sending: Arc<Mutex<PendingResult>>) {
         let slow_at = {
             let mut sending = locked(&sending);
             let Some(rest) = &sending.rest else { return };
-            let patience =
-                if rest.has_memory_pressure() { limits::RESPONSE_STALL_TIMEOUT_LOW_MEMORY } else { limits::RESPONSE_STALL_TIMEOUT };
+            let patience = if rest.has_memory_pressure() {
+                limits::RESPONSE_STALL_TIMEOUT_LOW_MEMORY
+            } else {
+                limits::RESPONSE_STALL_TIMEOUT
+            };
             if sending.last_read.elapsed() >= patience {
                 tracing::warn!(?patience, "disconnecting a client that stopped reading its query result");
                 (sending.first, sending.rest) = (None, None);

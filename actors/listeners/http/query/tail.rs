@@ -8,13 +8,13 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::{StreamExt as _, stream};
 use millpond::query::QueryError;
-use millpond::query::responses::tail_frame;
 use millpond::query::ast::Expr;
 use millpond::query::plan;
+use millpond::query::responses::tail_frame;
 use millpond::query::tenant_label::TENANT_LABEL;
 use millpond::query::time::parse_time;
 
-use super::request::{encoding, require_tenant_label, scope, query_text};
+use super::request::{encoding, query_text, require_tenant_label, scope};
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::params::RequestParams;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};

@@ -19,11 +19,11 @@ use tokio::net::tcp::OwnedReadHalf;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::timeouts::{PendingRequest, ConnectionTimeout};
 use super::service::HttpService;
 use super::socket::{ClientSocket, SharedSocket, Slot};
+use super::timeouts::{ConnectionTimeout, PendingRequest};
 use crate::listeners::http::auth::ConnectionInfo;
-use crate::tls::{self, Tls, MaybeTlsStream};
+use crate::tls::{self, MaybeTlsStream, Tls};
 
 /// The response to a client that does not finish its headers in time.
 const HEADERS_TIMED_OUT: &[u8] =
@@ -142,7 +142,11 @@ impl ClientSocket {
     }
 
     /// Runs the connection to its end, and moves it to the `others` runtime when it sends a request that is not an ingest request.
-    async fn run<C: Connection + Send + 'static>(self: Arc<Self>, mut connection: Pin<Box<C>>, served: ConnectionContext) {
+    async fn run<C: Connection + Send + 'static>(
+        self: Arc<Self>,
+        mut connection: Pin<Box<C>>,
+        served: ConnectionContext,
+    ) {
         let ConnectionContext { mut closing, others, accepted } = served;
         tokio::select! {
             () = self.drive(connection.as_mut(), &mut closing) => return,

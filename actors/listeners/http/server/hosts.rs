@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use axum::http::{HeaderMap, StatusCode, header};
 use millpond::config::{Authority, Host, HostPort};
 
-use crate::state::NodeState;
-use crate::listeners::error::RequestError;
 use crate::context::NodeContext;
+use crate::listeners::error::RequestError;
+use crate::state::NodeState;
 
 /// The host names of a node and its cluster.
 #[derive(Debug)]
@@ -65,9 +65,9 @@ impl AllowedHosts {
 mod tests {
     use std::sync::Arc;
 
-    use millpond::cluster::{ClusterState, ClusterCommand, cluster_id};
+    use millpond::cluster::{ClusterCommand, ClusterState, cluster_id};
     use millpond::config::Config;
-    use millpond::id::{Index, NodeId, ReplicaId, DataDirId};
+    use millpond::id::{DataDirId, Index, NodeId, ReplicaId};
 
     use super::*;
     use crate::supervision::tests::test_tree;
@@ -79,7 +79,8 @@ mod tests {
         let known = |host: &str| names.allows(&Authority::parse(host).unwrap().host);
         assert!(known("node-1:3100") && !known("late.example:3100"));
         let stores = [(NodeId(1), DataDirId(1))].into();
-        let member = |address: &str| millpond::cluster::ClusterMember::new(DataDirId(1), address.to_owned(), String::new());
+        let member =
+            |address: &str| millpond::cluster::ClusterMember::new(DataDirId(1), address.to_owned(), String::new());
         let form = ClusterCommand::Form {
             cluster: cluster_id(&stores),
             members: [(NodeId(1), member("late.example:4100"))].into(),

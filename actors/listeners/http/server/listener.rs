@@ -14,10 +14,10 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::connection;
+use super::runtimes::ConnectionRuntimes;
 use super::service::HttpService;
 use super::slots::ConnectionSlots;
 use super::socket::{ClientSocket, Slot};
-use super::runtimes::ConnectionRuntimes;
 use crate::listeners::port::{BoundPort, PortSettings};
 use crate::supervision::{Actor, ActorError, SelfRef};
 use crate::tls::Tls;
@@ -76,7 +76,11 @@ impl Actor for HttpListener {
     type Arguments = HttpArguments;
     type State = HttpState;
 
-    async fn pre_start(&self, myself: &SelfRef<HttpMessage>, arguments: HttpArguments) -> Result<HttpState, ActorError> {
+    async fn pre_start(
+        &self,
+        myself: &SelfRef<HttpMessage>,
+        arguments: HttpArguments,
+    ) -> Result<HttpState, ActorError> {
         let HttpArguments { listening: ListenerSockets { socket, ports, threads, tls, .. }, service, slots, closing } =
             arguments;
         let sockets = ports.iter().filter_map(BoundPort::http).chain([(socket, PortSettings::default())]);
@@ -128,7 +132,11 @@ impl HttpState {
     }
 }
 
-async fn accept((socket, port): (Arc<TcpListener>, PortSettings), slots: ConnectionSlots, listener: SelfRef<HttpMessage>) {
+async fn accept(
+    (socket, port): (Arc<TcpListener>, PortSettings),
+    slots: ConnectionSlots,
+    listener: SelfRef<HttpMessage>,
+) {
     loop {
         let accepted = slots.accept().await;
         let message = match socket.accept().await {

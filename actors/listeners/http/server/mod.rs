@@ -6,10 +6,10 @@ mod hosts;
 pub mod listener;
 mod origins;
 mod paths;
-mod timeouts;
+pub mod runtimes;
 pub mod service;
 pub mod slots;
 mod socket;
 #[cfg(test)]
 mod tests;
-pub mod runtimes;
+mod timeouts;

@@ -65,8 +65,11 @@ impl OriginPolicy {
         }
         let origin = request.headers().get(header::ORIGIN).cloned().expect("an allowed page has an Origin header");
         let is_preflight = request.method() == Method::OPTIONS;
-        let mut response =
-            if is_preflight { preflight_response(request.headers()) } else { self.check_and_serve(sender, request, serve).await };
+        let mut response = if is_preflight {
+            preflight_response(request.headers())
+        } else {
+            self.check_and_serve(sender, request, serve).await
+        };
         let headers = response.headers_mut();
         headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
         // `navigator.sendBeacon`, which pages use for their last records, always includes credentials.
@@ -132,7 +135,9 @@ impl OriginPolicy {
         let one_of = |names: &[&str]| names.iter().any(|name| media.eq_ignore_ascii_case(name.as_bytes()));
         let (fits, expected) = match (self.class, sender) {
             (RouteClass::Query, _) | (RouteClass::Ingest, RequestSource::NonBrowser) => return Ok(()),
-            (RouteClass::Ingest, _) => (!one_of(&SIMPLE_CONTENT_TYPES), "the records' format, such as `application/json`"),
+            (RouteClass::Ingest, _) => {
+                (!one_of(&SIMPLE_CONTENT_TYPES), "the records' format, such as `application/json`")
+            }
             (RouteClass::Admin, RequestSource::NonBrowser) => (one_of(&["", FORM, JSON]), "`application/json`"),
             (RouteClass::Admin, _) => (one_of(&[JSON]), "`application/json`"),
         };

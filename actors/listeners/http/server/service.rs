@@ -21,7 +21,8 @@ use tower_http::compression::{Compression, CompressionLevel};
 use super::hosts::AllowedHosts;
 use super::origins::OriginPolicy;
 use super::{header_limits, paths};
-use crate::audit::{AuditRequest, Audit};
+use crate::audit::{Audit, AuditRequest};
+use crate::context::NodeContext;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::auth::credentials::Credentials;
 use crate::listeners::http::auth::{Authenticator, ConnectionInfo, adjust_challenge};
@@ -31,7 +32,6 @@ use crate::listeners::http::websocket;
 use crate::listeners::ingest_handler::IngestHandler;
 use crate::listeners::metrics::ListenerMetrics;
 use crate::listeners::port::PortSettings;
-use crate::context::NodeContext;
 
 const UNKNOWN_PATH: &str = "unknown path: send records to /loki/api/v1/push, /v1/logs, /_bulk or /api/v1/records and queries to /loki/api/v1/query_range; \
  /ready, /metrics and /api/v1/status describe this node; the web page is at /";
@@ -61,7 +61,13 @@ struct ServiceState {
 }
 
 impl HttpService {
-    pub fn new(context: &NodeContext, routes: Routes, authenticator: Authenticator, audit: Audit, ingest: IngestHandler) -> Self {
+    pub fn new(
+        context: &NodeContext,
+        routes: Routes,
+        authenticator: Authenticator,
+        audit: Audit,
+        ingest: IngestHandler,
+    ) -> Self {
         let shared = ServiceState {
             routes,
             hosts: AllowedHosts::new(context),
@@ -218,7 +224,11 @@ impl HttpService {
         let error = RequestError::from(cause.clone());
         // A retryable error means that the credentials could not be checked.
         if cause.class() != ErrorClass::Retry {
-            self.shared.audit.refused(self.audit_request(parts, connection, name), error.status.as_u16(), &error.message);
+            self.shared.audit.refused(
+                self.audit_request(parts, connection, name),
+                error.status.as_u16(),
+                &error.message,
+            );
         }
         let mut response = match route {
             Some(route) => route.reject(parts, error),

@@ -32,7 +32,19 @@ impl FuzzReport {
     pub(super) fn new(target: FuzzTarget) -> Self {
         let (kinds, slowest) = (BTreeMap::new(), (Duration::ZERO, 0));
         let (cpu, wall) = (Duration::ZERO, Duration::ZERO);
-        Self { target, kinds, inputs: 0, accepted: 0, bytes: 0, slowest, last: 0, findings: 0, cpu, wall, peak_bytes: 0 }
+        Self {
+            target,
+            kinds,
+            inputs: 0,
+            accepted: 0,
+            bytes: 0,
+            slowest,
+            last: 0,
+            findings: 0,
+            cpu,
+            wall,
+            peak_bytes: 0,
+        }
     }
 
     pub(super) fn add(&mut self, number: u64, tried: &InputResult, wall: Duration) {

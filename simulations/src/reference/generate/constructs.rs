@@ -1,8 +1,8 @@
 //! Generates templates, and names the LogQL constructs in a query for coverage statistics.
 
 use millpond::query::ast::{
-    Cardinality, UnwrapConversion, Expr, FilterOp, Grouping, LabelSelection, LabelFilter, LabelSource, LogExpr, MatchOp, VectorMatching,
-    MetricExpr, FilterOperand, RangeExpr, Stage,
+    Cardinality, Expr, FilterOp, FilterOperand, Grouping, LabelFilter, LabelSelection, LabelSource, LogExpr, MatchOp,
+    MetricExpr, RangeExpr, Stage, UnwrapConversion, VectorMatching,
 };
 
 use super::super::QueryTime;

@@ -3,7 +3,7 @@
 //! In half of the seeds, most lines differ only in a few values and share a block, as in real logs. Sealed blocks store such lines as
 //! templates and the others verbatim. Some lines contain an id, and half of those ids come from a small fixed set.
 
-use super::super::{Record, LabelMap};
+use super::super::{LabelMap, Record};
 use super::pick_str;
 use crate::generator::SimRng;
 

@@ -1,8 +1,8 @@
 //! Generates metric queries. Rankings and comparisons are only applied to exact values.
 
 use millpond::query::ast::{
-    AggregateOp, BinaryOp, Cardinality, CompareOp, UnwrapConversion, Grouping, LabelFilter, MatchOp, VectorMatching, MetricExpr,
-    RangeExpr, RangeOp, Stage, Unwrap,
+    AggregateOp, BinaryOp, Cardinality, CompareOp, Grouping, LabelFilter, MatchOp, MetricExpr, RangeExpr, RangeOp,
+    Stage, Unwrap, UnwrapConversion, VectorMatching,
 };
 
 use super::data::SECOND;

@@ -1,8 +1,8 @@
 //! Generates stream selectors and log pipelines.
 
 use millpond::query::ast::{
-    CompareOp, Extraction, FilterOp, LabelSelection, LabelFilter, LabelFormat, LabelSource, LineFilter, LogExpr, MatchOp,
-    Matcher, FilterOperand, Stage,
+    CompareOp, Extraction, FilterOp, FilterOperand, LabelFilter, LabelFormat, LabelSelection, LabelSource, LineFilter,
+    LogExpr, MatchOp, Matcher, Stage,
 };
 
 use super::constructs;
@@ -222,7 +222,8 @@ fn line_filter(rng: &mut SimRng) -> LineFilter {
         1 => rng.between(3, 12),
         _ => 1,
     };
-    let mut alternatives: Vec<FilterOperand> = (0..count).map(|_| FilterOperand::Text((*rng.pick(texts)).to_owned())).collect();
+    let mut alternatives: Vec<FilterOperand> =
+        (0..count).map(|_| FilterOperand::Text((*rng.pick(texts)).to_owned())).collect();
     if matches!(op, FilterOp::Matches | FilterOp::NotMatches) {
         // The number of regular expressions per query is limited.
         alternatives.truncate(2);
@@ -362,8 +363,7 @@ pub(super) fn filter(rng: &mut SimRng, depth: u32) -> LabelFilter {
             LabelFilter::Bytes { name: "size".to_owned(), op, value: *rng.pick(&[512, 20_000, 1_536, 700, 2_000_000]) }
         }
         _ => {
-            let range =
-                (*rng.pick(&["10.0.0.0/8", "10.0.0.1", "192.168.4.1-192.168.4.9", "2001:db8::/32"])).to_owned();
+            let range = (*rng.pick(&["10.0.0.0/8", "10.0.0.1", "192.168.4.1-192.168.4.9", "2001:db8::/32"])).to_owned();
             LabelFilter::Ip { name: "ip".to_owned(), negative: rng.one_in(2), range }
         }
     }

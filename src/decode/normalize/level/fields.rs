@@ -55,11 +55,15 @@ fn search<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone, line: 
         fields.clone().any(|(name, _)| wanted.iter().any(|wanted| name.eq_ignore_ascii_case(wanted.as_bytes())))
     };
     let of_number = |name: &[u8], scale, number: u16| match scale {
-        LevelScale::Common | LevelScale::Priority if number > 7 => Level::of_number(number).filter(|_| scale == LevelScale::Common),
+        LevelScale::Common | LevelScale::Priority if number > 7 => {
+            Level::of_number(number).filter(|_| scale == LevelScale::Common)
+        }
         LevelScale::Common if name == b"Level" && has(&["EventID", "ProviderName", "Channel", "LogName"]) => {
             of_windows_number(number)
         }
-        LevelScale::Priority if name != b"PRIORITY" && !has(&["syslog_identifier", "syslog_facility", "facility"]) => None,
+        LevelScale::Priority if name != b"PRIORITY" && !has(&["syslog_identifier", "syslog_facility", "facility"]) => {
+            None
+        }
         // Docker's log drivers use 3 for all of stderr and 6 for all of stdout.
         LevelScale::Common | LevelScale::Priority if has(&["container_id"]) && matches!(number, 3 | 6) => {
             Some(of_line(line)).filter(|level| *level != Level::Unknown).or(Level::of_number(number))

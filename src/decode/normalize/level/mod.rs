@@ -3,8 +3,8 @@
 mod fields;
 mod line;
 
-pub(crate) use self::fields::of_fields;
 pub(super) use self::fields::level_in_fields;
+pub(crate) use self::fields::of_fields;
 pub(crate) use self::line::{of_line, split_priority, without_colors_at_start};
 use millpond_base::record::{Record, Text};
 

@@ -12,11 +12,11 @@ use serde_json::value::RawValue;
 
 use super::OtlpLogRecord;
 use crate::json::sanitized;
-use crate::json::{JsonText, text_in_body};
 use crate::json::{Document, JsonBuilder};
+use crate::json::{JsonText, text_in_body};
 use crate::protocol::ProtocolError;
-use crate::protocol::document::{ForEachItem, each};
 use crate::protocol::collector::RecordCollector;
+use crate::protocol::document::{ForEachItem, each};
 
 type Read<T> = Result<T, ProtocolError>;
 /// A value whose parsing is deferred, so that arrays can be processed one item at a time.
@@ -194,7 +194,8 @@ impl<'j> OtlpJsonDecoder<'j> {
     }
 
     fn resource(&self, logs: ResourceLogs<'j>, collector: &mut RecordCollector<'_>) -> Read<()> {
-        let described = |later: Deferred<'j>| serde_json::from_str::<ResourceOrScope<'j>>(later.map_or("{}", RawValue::get));
+        let described =
+            |later: Deferred<'j>| serde_json::from_str::<ResourceOrScope<'j>>(later.map_or("{}", RawValue::get));
         let resource = super::resource(self.attributes(described(logs.resource)?.attributes)?);
         for ScopeLogs { scope, log_records } in logs.scope_logs.into_iter().flat_map(|scopes| scopes.0) {
             let ResourceOrScope { name, version, attributes } = described(scope)?;
@@ -240,6 +241,7 @@ pub(in crate::protocol) fn decode(body: &Bytes, collector: &mut RecordCollector<
     let (mut json, mut failed) =
         (serde_json::Deserializer::from_str(body.as_str().trim_start_matches('\u{feff}')), None);
     let mut take = |logs| OtlpJsonDecoder(body.buffer()).resource(logs, collector);
-    let read = json.deserialize_map(Request(ForEachItem { take: &mut take, failed: &mut failed })).and_then(|()| json.end());
+    let read =
+        json.deserialize_map(Request(ForEachItem { take: &mut take, failed: &mut failed })).and_then(|()| json.end());
     read.map_err(|error| failed.unwrap_or_else(|| error.into()))
 }

@@ -7,11 +7,11 @@ pub(super) mod json;
 pub(super) mod protobuf;
 
 use millpond_base::record::Text;
-use millpond_base::time::{TimeContext, ParsedTime};
+use millpond_base::time::{ParsedTime, TimeContext};
 
 use super::collector::RecordCollector;
-use crate::json::JsonText;
 use crate::json::Document;
+use crate::json::JsonText;
 use crate::normalize::{ORIGINAL_TIMESTAMP, RawRecord, flatten_into, in_likely_unit, level_of_fields};
 use crate::protocol::ProtocolError;
 
@@ -70,12 +70,18 @@ struct OtlpLogRecord {
 }
 
 impl OtlpLogRecord {
-    fn take(self, collector: &mut RecordCollector<'_>, resource: &RawRecord, scope: &RawRecord) -> Result<(), ProtocolError> {
+    fn take(
+        self,
+        collector: &mut RecordCollector<'_>,
+        resource: &RawRecord,
+        scope: &RawRecord,
+    ) -> Result<(), ProtocolError> {
         collector.add(Ok(self.raw_record(resource, scope, collector.time_context()))).map(drop)
     }
 
     fn raw_record(self, resource: &RawRecord, scope: &RawRecord, time_context: &TimeContext) -> RawRecord {
-        let nanos = |time: u64| Some(in_likely_unit(i64::try_from(time).ok().filter(|time| *time > 0)?, time_context.now));
+        let nanos =
+            |time: u64| Some(in_likely_unit(i64::try_from(time).ok().filter(|time| *time > 0)?, time_context.now));
         let mut raw_record = match self.body.as_ref().and_then(JsonText::members) {
             Some(document) => RawRecord::of_document(document, nanos(self.time), time_context),
             None => {

@@ -7,7 +7,7 @@
 //!   sw-a: 2026 Dec 21 20:00:00 UTC: %ETHPORT-5-IF_UP: text                                     NX-OS
 //! ```
 
-use millpond_base::time::{TimeContext, ParsedTime};
+use millpond_base::time::{ParsedTime, TimeContext};
 
 use super::is_number;
 

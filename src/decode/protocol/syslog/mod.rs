@@ -19,7 +19,7 @@ use millpond_base::limits::{
     LABEL_NAME_BYTES_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX, REQUEST_BYTES_MAX,
 };
 use millpond_base::record::Text;
-use millpond_base::time::{MONTHS, TimeContext, ParsedTime};
+use millpond_base::time::{MONTHS, ParsedTime, TimeContext};
 
 use super::collector::RecordCollector;
 use super::{Framer, Framing, ProtocolError};
@@ -207,7 +207,8 @@ impl<'m> SyslogParser<'m, '_> {
                 (value, rest) = quoted(after.strip_prefix('"')?)?;
                 let is_taken =
                     fields.iter().chain(&self.raw_record.fields).any(|(has, _)| has.as_bytes() == name.as_bytes());
-                let name = if is_taken { format!("{id}.{name}").into() } else { text_in_body(self.whole.buffer(), name) };
+                let name =
+                    if is_taken { format!("{id}.{name}").into() } else { text_in_body(self.whole.buffer(), name) };
                 (name.len() < LABEL_NAME_BYTES_MAX / 8 && fields.len() < METADATA_FIELDS_MAX - 8).then_some(())?;
                 fields.push((name, value.into()));
             }
@@ -227,8 +228,12 @@ impl<'m> SyslogParser<'m, '_> {
                 || rest.starts_with(' ') && !time.rsplit(' ').next().unwrap_or(time).starts_with(char::is_alphabetic)
         };
         // A host name may look like a time zone or AM/PM, so a trailing word belongs to the timestamp only if a colon follows.
-        let exactly = |time: &str| time_context.parse_start_unambiguous(time.as_bytes()).filter(|(_, length)| *length == time.len());
-        let usual = || exactly(text.get(..RFC3164_TIMESTAMP_BYTES).filter(|_| text[RFC3164_TIMESTAMP_BYTES..].starts_with(' '))?);
+        let exactly = |time: &str| {
+            time_context.parse_start_unambiguous(time.as_bytes()).filter(|(_, length)| *length == time.len())
+        };
+        let usual = || {
+            exactly(text.get(..RFC3164_TIMESTAMP_BYTES).filter(|_| text[RFC3164_TIMESTAMP_BYTES..].starts_with(' '))?)
+        };
         longest.filter(is_closed).or_else(usual).or_else(|| exactly(word(text)?.0))
     }
 
@@ -292,9 +297,12 @@ impl<'m> SyslogParser<'m, '_> {
 fn raw_record(whole: &Text, tomorrow: &TimeContext, collector: &mut RecordCollector<'_>) -> RawRecord {
     let raw_record =
         RawRecord { service: Some(Text::from_static("syslog")), fields: Vec::with_capacity(4), ..RawRecord::default() };
-    let (mut message, line) = (SyslogParser { whole, collector, tomorrow, host: None, severity: None, raw_record }, whole.as_str());
+    let (mut message, line) =
+        (SyslogParser { whole, collector, tomorrow, host: None, severity: None, raw_record }, whole.as_str());
     let text = match message.priority(line) {
-        Some(rest) => message.parse_rfc5424(rest).or_else(|| message.cisco(rest)).unwrap_or_else(|| message.parse_rfc3164(rest)),
+        Some(rest) => {
+            message.parse_rfc5424(rest).or_else(|| message.cisco(rest)).unwrap_or_else(|| message.parse_rfc3164(rest))
+        }
         None => {
             message.flag("it has no priority");
             line
@@ -313,7 +321,8 @@ fn raw_record(whole: &Text, tomorrow: &TimeContext, collector: &mut RecordCollec
 /// Decodes a batch of messages. The last one may be unterminated.
 pub(super) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> Result<(), ProtocolError> {
     let (mut framer, mut rest) = (Framer::new(Framing::Syslog), &body[..]);
-    let tomorrow = TimeContext { now: collector.time_context().now.saturating_add(DAY), ..collector.time_context().clone() };
+    let tomorrow =
+        TimeContext { now: collector.time_context().now.saturating_add(DAY), ..collector.time_context().clone() };
     while !rest.is_empty() {
         let (frame, count) = (framer.next(rest)?.unwrap_or(rest.len()), octet_counted(rest));
         let message = &rest[count.as_ref().map_or(0, |message| message.start)..frame];

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::{NOW, decode};
-use crate::protocol::{TimestampBounds, BodyKind, Framer, Framing, GelfReassembler, DecodeOptions, ErrorStatus};
+use crate::protocol::{BodyKind, DecodeOptions, ErrorStatus, Framer, Framing, GelfReassembler, TimestampBounds};
 
 const HOUR: i64 = 3_600_000_000_000;
 

@@ -117,7 +117,12 @@ pub(super) fn run_query(query: Query, worlds: &[ShardFixture], order: &[usize]) 
     run_query_with_hidden(query, worlds, order, Vec::new())
 }
 
-pub(super) fn run_query_with_hidden(query: Query, worlds: &[ShardFixture], order: &[usize], hidden: Vec<HiddenRecords>) -> ResultData {
+pub(super) fn run_query_with_hidden(
+    query: Query,
+    worlds: &[ShardFixture],
+    order: &[usize],
+    hidden: Vec<HiddenRecords>,
+) -> ResultData {
     let mut gather = ResultMerger::new(query, "t").with_hidden(hidden);
     for (number, request) in gather.requests().into_iter().enumerate() {
         for world in order {
@@ -132,7 +137,14 @@ pub(super) fn run_query_with_hidden(query: Query, worlds: &[ShardFixture], order
 
 pub(super) fn sent(line: &'static str) -> impl Strategy<Value = TestRecord> {
     (0_usize..2, 0_usize..6, 0_i64..40, line, prop::option::of(0_u8..3), 0_u8..12).prop_map(
-        |(shard, stream, timestamp, line, level, seal)| TestRecord { shard, stream, timestamp, line, level, seal: seal == 0 },
+        |(shard, stream, timestamp, line, level, seal)| TestRecord {
+            shard,
+            stream,
+            timestamp,
+            line,
+            level,
+            seal: seal == 0,
+        },
     )
 }
 

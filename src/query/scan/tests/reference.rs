@@ -85,7 +85,10 @@ pub(super) const PIPELINES: [(Stages, Process); 6] = [
         || {
             vec![
                 Stage::Decolorize,
-                Stage::Filter(LineFilter { op: FilterOp::Contains, alternatives: vec![FilterOperand::Text("ab".to_owned())] }),
+                Stage::Filter(LineFilter {
+                    op: FilterOp::Contains,
+                    alternatives: vec![FilterOperand::Text("ab".to_owned())],
+                }),
             ]
         },
         |record| record.line.contains("ab").then(|| with_visible_metadata(record)),
