@@ -34,7 +34,7 @@ use crate::backup::metrics::BackupMetrics;
 use crate::context::NodeContext;
 use crate::env::Pool;
 use crate::links::{CallError, FaultCode, Method};
-use crate::shards::copies::source;
+use crate::shards::transfer::source;
 
 /// The reason that a backup failed.
 #[derive(Debug, thiserror::Error)]

@@ -23,8 +23,8 @@ use crate::context::NodeContext;
 use crate::env::Pool;
 use crate::links::{Fault, FaultCode, RpcResponder};
 use crate::messages::{ReadRefusal, ReplicaMessage};
-use crate::shards::copies::source;
 use crate::shards::scrubber::{ScrubberMessage, SuspectFile, scrubber_address};
+use crate::shards::transfer::source;
 
 /// The timeout for reading a replica's view.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);

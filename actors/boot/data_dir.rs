@@ -95,11 +95,11 @@ fn open_registry(disk: &Arc<dyn Disk>) -> Result<Registry, BootError> {
     let mut registry = Registry::open(disk)?;
     let Some(reason) = registry.quarantine_reason()? else { return Ok(registry) };
     let stored = StoredIdentity::read(&mut registry).map_err(|error| BootError::Actors(error.to_string()))?;
-    let folder = format!("aside-{}", stored.map_or(DataDirId(0), |stored| stored.identity.store));
+    let dir = format!("aside-{}", stored.map_or(DataDirId(0), |stored| stored.identity.store));
     drop(registry);
-    quarantine(&**disk, &folder).map_err(BootError::Quarantine)?;
+    quarantine(&**disk, &dir).map_err(BootError::Quarantine)?;
     let reason = String::from_utf8_lossy(&reason);
-    tracing::warn!(folder, %reason, "the contents of the data directory were quarantined; delete them after this node has been replaced");
+    tracing::warn!(folder = dir, %reason, "the contents of the data directory were quarantined; delete them after this node has been replaced");
     Ok(Registry::open(disk)?)
 }
 

@@ -69,7 +69,7 @@ pub struct SplitOptions {
     pub streams_max: Option<u32>,
 }
 
-/// Prepares a request. `acceptance` supplies the current time. `draw` is a random value, used for the key if retries of the request cannot
+/// Prepares a request. `acceptance` supplies the current time. `nonce` is a random value, used for the key if retries of the request cannot
 /// be detected.
 ///
 /// # Errors

@@ -96,7 +96,7 @@ pub async fn transfers(context: &NodeContext, node: NodeId) -> Vec<TransferRepor
     call(context, node, (Method::Copies, Bytes::new()), limits::TRANSFER_PROGRESS_DEADLINE).await.unwrap_or_default()
 }
 
-/// Handles a [`copies`] request.
+/// Handles a [`transfers`] request.
 pub fn serve_transfers(context: &NodeContext, answer: RpcResponder) {
     answer.send(Ok(encode(&context.transfers.progress().reports())));
 }

@@ -1,4 +1,4 @@
-//! Confirms that this node's cluster state is current, which the node needs in order to keep validating tokens (`board/freshness.rs`).
+//! Confirms that this node's cluster state is current, which the node needs in order to keep validating tokens (`state/freshness.rs`).
 //!
 //! The leader of the metadata group confirms its own state with a linearizable read. Any other node fetches the leader's report and waits
 //! until it has applied the same index. Knowing the leader is not enough: a learner never notices that its leader is gone, and a heartbeat

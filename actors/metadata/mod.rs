@@ -47,8 +47,8 @@ use crate::context::registry::SharedRegistry;
 use crate::env::{ExitReason, Pool, on_panic};
 use crate::messages::ReplicaMessage;
 use crate::messages::append::AppendReply;
-use crate::shards::copies::fetcher::fetcher_spec;
 use crate::shards::scrubber::scrubber_spec;
+use crate::shards::transfer::fetcher::fetcher_spec;
 use crate::shards::{GroupConfig, replica_spec, snapshotter_spec};
 use crate::supervision::{Actor, ActorError, Children, SelfRef};
 

@@ -1,7 +1,7 @@
 //! The read path between listeners and shards: request types and admission control for queries.
 //!
 //! The `query` supervisor runs the queriers, and queries are distributed among them round-robin. `reader` reads one local or remote shard,
-//! `peer` serves reads for other nodes, and `tails` implements live tailing. `turns` schedules the CPU time and memory of all of them.
+//! `peer` serves reads for other nodes, and `tails` implements live tailing. `time_slices` schedules the CPU time and memory of all of them.
 
 pub mod metrics;
 mod peer;

@@ -1,7 +1,7 @@
 //! Reads one shard, local or remote. Reads go to the leader, so they see all acknowledged writes. If the leader's data is corrupt, they
 //! fall back to a replica that has applied at least as much.
 //!
-//! Scans run on worker threads in time slices granted by `turns`. Dropping a read future stops its scan at the next block, or at the next
+//! Scans run on worker threads in time slices granted by `time_slices`. Dropping a read future stops its scan at the next block, or at the next
 //! record that runs through pipeline stages.
 
 use std::cell::Cell;

@@ -198,7 +198,7 @@ impl TestNode {
 }
 
 /// Sends a GET request to the query routes and returns the status and body.
-async fn heard(admission: &QueryAdmission, address: &str) -> (u16, String) {
+async fn http_response(admission: &QueryAdmission, address: &str) -> (u16, String) {
     let answer = http_get(admission, address).await;
     let status = answer.status().as_u16();
     let body = answer.into_body().collect().await.unwrap().to_bytes();
@@ -276,23 +276,23 @@ async fn a_cancelled_query_releases_its_resources() {
 async fn errors_are_returned_as_text_and_every_status_is_counted() {
     let node = TestNode::start(1).await;
     let labels = "/loki/api/v1/labels";
-    assert_eq!(heard(&node.admission, labels).await, (200, r#"{"data":[],"status":"success"}"#.to_owned()));
-    let (status, text) = heard(&node.admission, "/loki/api/v1/query?query=%7B").await;
+    assert_eq!(http_response(&node.admission, labels).await, (200, r#"{"data":[],"status":"success"}"#.to_owned()));
+    let (status, text) = http_response(&node.admission, "/loki/api/v1/query?query=%7B").await;
     assert_eq!(status, 400);
     assert!(text.starts_with("parse error at line 1, col 2: syntax error: expected "), "{text}");
     node.set_leader(0, None);
-    let (status, text) = heard(&node.admission, labels).await;
+    let (status, text) = http_response(&node.admission, labels).await;
     assert_eq!((status, text.as_str()), (503, "shard-0 is unavailable: no leader is known\n"));
-    assert!(tokio::time::timeout(Duration::from_millis(100), heard(&node.admission, labels)).await.is_err());
+    assert!(tokio::time::timeout(Duration::from_millis(100), http_response(&node.admission, labels)).await.is_err());
     let scheduler = node.admission.readers.scheduler();
     let mut all = Vec::new();
     for _ in 0..limits::QUERIES_RUNNING_MAX {
         all.push(scheduler.open_client().unwrap());
         all.last().unwrap().wait_until_runnable().await.unwrap();
     }
-    assert_eq!(heard(&node.admission, labels).await.0, 504, "no query finished before the deadline");
+    assert_eq!(http_response(&node.admission, labels).await.0, 504, "no query finished before the deadline");
     let waiting: Vec<_> = (0..limits::QUERIES_QUEUED_MAX).map(|_| scheduler.open_client().unwrap()).collect();
-    let (status, text) = heard(&node.admission, labels).await;
+    let (status, text) = http_response(&node.admission, labels).await;
     assert_eq!(status, 429);
     assert!(text.starts_with("too many queries: 16 running and 64 queued on this node"), "{text}");
     drop((all, waiting));
@@ -467,8 +467,11 @@ async fn stalled_clients_neither_delay_small_queries_nor_exceed_the_memory_limit
             tokio::time::sleep(Duration::from_millis(100)).await;
             assert!(queries.used() <= queries.planned(), "{}", queries.used());
             let request = Instant::now();
-            let found =
-                heard(&admission, "/loki/api/v1/query?time=1&query=count_over_time(%7Bapp%3D%22x%22%7D%5B1s%5D)").await;
+            let found = http_response(
+                &admission,
+                "/loki/api/v1/query?time=1&query=count_over_time(%7Bapp%3D%22x%22%7D%5B1s%5D)",
+            )
+            .await;
             assert_eq!(found.0, 200, "{}", found.1);
             assert!(request.elapsed() < Duration::from_millis(5), "{:?}", request.elapsed());
         }

@@ -4,13 +4,13 @@
 //! registers the service's metrics: see [`crate::metrics`]. A new peer method needs a wire number in [`Method`].
 //!
 //! ```text
-//! pub fn service(site: &Site) -> Service {
-//!     let (address, metrics) = (site.tree.seat("alerts", Some(ROOT)), site.metrics.of::<AlertMetrics>());
-//!     let routes = Routes::builder(RouteClass::Admin, site.clone()).get("/api/v1/alerts", RequiredAccess::OPERATE, list);
+//! pub fn service(context: &NodeContext) -> Service {
+//!     let (address, metrics) = (context.tree.register("alerts", Some(ROOT)), context.metrics.of::<AlertMetrics>());
+//!     let routes = Routes::builder(RouteClass::Admin, context.clone()).get("/api/v1/alerts", RequiredAccess::OPERATE, list);
 //!     Service::new("alerts")
-//!         .child(ChildSpec::new(&address, site.env.knobs.isolated, move || (Alerts, Arc::clone(&metrics))))
+//!         .child(ChildSpec::new(&address, context.env.knobs.isolated, move || (Alerts, Arc::clone(&metrics))))
 //!         .routes(routes.build())
-//!         .peer_method(Method::Alerts, site, |site, call| serve(site, &call.body, call.answer))
+//!         .peer_method(Method::Alerts, context, |context, call| serve(context, &call.body, call.answer))
 //! }
 //! ```
 

@@ -12,7 +12,7 @@ use crate::links::{Fault, Method};
 use crate::listeners::http::admin;
 use crate::messages::ReplicaMessage;
 use crate::messages::append::AppendReply;
-use crate::shards::copies::{blocks, source};
+use crate::shards::transfer::{blocks, source};
 use crate::shards::{Shards, ShardsArguments, metrics};
 use crate::supervision::{ChildSpec, ROOT, RestartPolicy};
 

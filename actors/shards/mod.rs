@@ -7,13 +7,13 @@
 //! It also sends ticks to every replica, and requests seals of the largest heads if the node exceeds its head memory limit. After a restart
 //! it starts its shards again and resumes pending deletions. No data is lost.
 
-pub mod copies;
 pub mod local_replicas;
 pub mod metrics;
 pub mod replica;
 pub mod scrubber;
 pub mod sealer;
 pub mod snapshotter;
+pub mod transfer;
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,12 +31,12 @@ use crate::context::group_dir::GroupDir;
 use crate::context::registry::SharedRegistry;
 use crate::env::ExitReason;
 use crate::messages::ReplicaMessage;
-use crate::shards::copies::fetcher::fetcher_spec;
 use crate::shards::local_replicas::{LocalReplicaState, LocalReplicas};
 use crate::shards::replica::{ReplicaActor, ReplicaArguments};
 use crate::shards::scrubber::{scrubber_address, scrubber_spec};
 use crate::shards::sealer::{Sealer, SealerArguments};
 use crate::shards::snapshotter::{Snapshotter, SnapshotterArguments};
+use crate::shards::transfer::fetcher::fetcher_spec;
 use crate::state::ReplicaReport as SeatStanding;
 use crate::state::heads::{HeadLimits, HeadUsage};
 use crate::supervision::{Actor, ActorError, ChildSpec, Children, SelfRef, SupervisorActor, SupervisorMessage};

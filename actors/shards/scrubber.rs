@@ -31,8 +31,8 @@ use crate::context::NodeContext;
 use crate::context::group_dir::GroupDir;
 use crate::links::Method;
 use crate::messages::ReplicaMessage;
-use crate::shards::copies::fetcher::{FetchReply, FetcherMessage, fetcher_address};
 use crate::shards::metrics::{ScrubMetrics, TransferMetrics};
+use crate::shards::transfer::fetcher::{FetchReply, FetcherMessage, fetcher_address};
 use crate::state::{LocalReplicaPhase, ReplicaReport};
 use crate::supervision::{Actor, ActorError, Address, ChildSpec, SelfRef};
 
@@ -467,11 +467,11 @@ impl ScrubWorker {
         let offers = replacements(node, &manifest, wanted)?;
         let _slot =
             self.arguments.context.transfers.slots().acquire_owned().await.expect("the semaphore is never closed");
-        let mut copies = Vec::new();
+        let mut segments = Vec::new();
         for offer in offers {
             self.download(node, manifest.lease, &offer).await?;
             match offer {
-                Replacement::Segment(meta) => copies.push(meta),
+                Replacement::Segment(meta) => segments.push(meta),
                 Replacement::Snapshot(position, fits) => {
                     let install = move |disk: &dyn Disk, shard| repair::install_snapshot(disk, shard, position, fits);
                     return match self.with_dir_lock(install).await? {
@@ -481,7 +481,7 @@ impl ScrubWorker {
                 }
             }
         }
-        match self.with_dir_lock(move |disk, shard| repair::install_segments(disk, shard, &copies)).await? {
+        match self.with_dir_lock(move |disk, shard| repair::install_segments(disk, shard, &segments)).await? {
             RepairOutcome::Done(segments) => Ok(segments),
             RepairOutcome::Rejected(why) => Err(format!("from node {node}: {why}")),
         }

@@ -21,9 +21,9 @@ use crate::context::NodeContext;
 use crate::context::group_dir::GroupDir;
 use crate::env::Pool;
 use crate::messages::ReplicaMessage;
-use crate::shards::copies::blocks::{self, FetchedBlocks};
 use crate::shards::metrics::ShardMetrics;
 use crate::shards::scrubber::{ScrubberMessage, SuspectFile};
+use crate::shards::transfer::blocks::{self, FetchedBlocks};
 use crate::state_machine::{self, SealWork, StateMachineError, WrittenSegments};
 use crate::supervision::{Actor, ActorError, Address, SelfRef};
 

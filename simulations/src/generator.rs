@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::case::Case;
 
 /// Generates the case for a seed and cluster size.
-pub fn draw(seed: u64, nodes: u64) -> Case {
+pub fn generate_case(seed: u64, nodes: u64) -> Case {
     let mut knobs = knobs::generate(&mut SimRng::new(seed, "knobs"));
     knobs.asking = Some(knobs::query_knobs(&mut SimRng::new(seed, "asking")));
     knobs.merging = Some(knobs::compaction_knobs(&mut SimRng::new(seed, "merging")));

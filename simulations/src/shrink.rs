@@ -162,7 +162,8 @@ mod tests {
 
     /// Returns a generated case with many faults at distinct times.
     fn case_with_many_faults() -> Case {
-        let mut case = (0..).map(|seed| generator::draw(seed, 3)).find(|case| case.faults.len() >= 12).unwrap();
+        let mut case =
+            (0..).map(|seed| generator::generate_case(seed, 3)).find(|case| case.faults.len() >= 12).unwrap();
         case.knobs.clients = 4;
         case.operations.clear();
         let spaced = case

@@ -26,7 +26,7 @@ fn expect(output: &Output, code: i32) -> String {
 
 /// Returns a case that loses a majority of nodes, mixed with irrelevant faults.
 fn failing_case() -> Case {
-    let mut case = generator::draw(1, 3);
+    let mut case = generator::generate_case(1, 3);
     let faults = [
         (6_500, Fault::ClockJump { node: 3, by_ms: 5 }),
         (7_000, Fault::Lose { node: 1, heedless: true }),
@@ -97,7 +97,7 @@ fn text_and_json_output_describe_the_same_run() {
     let digest = outcome["report"]["digest"].as_u64().unwrap();
     assert!(stdout.starts_with("passed     seed 8 with 3 nodes: "), "{stdout}");
     assert!(stdout.contains(&format!("digest {digest:016x}\n")), "{stdout}\n{json}");
-    assert_eq!(serde_json::from_value::<Case>(outcome["case"].clone()).unwrap(), generator::draw(8, 3));
+    assert_eq!(serde_json::from_value::<Case>(outcome["case"].clone()).unwrap(), generator::generate_case(8, 3));
     let lines = fs::read_to_string(trace).unwrap().lines().count() as u64;
     assert_eq!(outcome["report"]["lines"].as_u64(), Some(lines));
 }

@@ -50,7 +50,7 @@ pub struct KeySource<'a> {
     pub body: &'a [u8],
     /// Whether an identical body counts as a retry. True if every record has its own timestamp and the sender has not disabled this.
     pub equal_is_retry: bool,
-    /// The value of `Intake::decisions`.
+    /// The value of `DecodedRequest::decisions_hash`.
     pub decisions: u64,
     /// Distinguishes identical chunks of one upload. 0 for a whole request.
     pub position: u64,

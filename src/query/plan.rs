@@ -387,7 +387,7 @@ impl Query {
         Ok(Self::Streams(StreamsQuery::new(want, selectors, start, end)?))
     }
 
-    /// Returns the requests to send to every shard. Pass each result to `Gather::add` with its index in this list. The list is empty if the
+    /// Returns the requests to send to every shard. Pass each result to `ResultMerger::add` with its index in this list. The list is empty if the
     /// query reads no records, like `vector(1)`.
     pub fn requests<'a>(&self, tenant: impl Into<Option<&'a str>>) -> Vec<ShardRequest> {
         let tenant = tenant.into().map(str::to_owned);

@@ -61,7 +61,7 @@ fn file(chosen: Option<&Path>, name: &str) -> Option<PathBuf> {
 }
 
 impl CredentialsArgs {
-    /// Loads the credentials. TLS is configured only if `of_tls` is set.
+    /// Loads the credentials. TLS is configured only if `use_tls` is set.
     pub(crate) fn read(&self, use_tls: bool) -> Result<Credentials> {
         let mut credentials = if use_tls { Credentials::new(self.tls()?) } else { Credentials::default() };
         if let Some(token) = self.token()? {

@@ -5,7 +5,7 @@
 //! other nodes.
 
 /// Like `say!`, but ignores errors. The demo continues if standard output is closed, because its exit code still reports the result.
-macro_rules! tell {
+macro_rules! output {
     ($($text:tt)*) => { drop(say!($($text)*)) };
 }
 
@@ -131,7 +131,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let (good, cluster) = played;
     if args.keep {
         print_web_ui_hint(&cluster, args.secure.then_some(&dir.path));
-        tell!("the cluster is still running; {}; press Ctrl-C to stop it", kept());
+        output!("the cluster is still running; {}; press Ctrl-C to stop it", kept());
         tokio::signal::ctrl_c().await.context("waiting for Ctrl-C")?;
     }
     drop(cluster);
@@ -146,10 +146,10 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 /// Prints the URL of the web UI and, for a secured cluster, how to sign in.
 fn print_web_ui_hint(cluster: &LocalCluster, secured: Option<&PathBuf>) {
     let Some(node) = cluster.nodes.iter().find(|node| node.is_running()) else { return };
-    tell!("view the supervision trees and search the records at {}/", node.url);
+    output!("view the supervision trees and search the records at {}/", node.url);
     if let Some(dir) = secured {
-        tell!("  add this CA certificate to your browser: {}", dir.join("tls/authority.pem").display());
-        tell!("  sign in with the token in {}", node.data.join("admin.key").display());
+        output!("  add this CA certificate to your browser: {}", dir.join("tls/authority.pem").display());
+        output!("  sign in with the token in {}", node.data.join("admin.key").display());
     }
 }
 
@@ -190,12 +190,12 @@ async fn run_demo(args: &Args, dir: &Path) -> Result<(bool, LocalCluster)> {
         secure,
         ..LocalClusterSpec::three(executable, dir.to_owned())
     };
-    tell!("starting {} nodes in {}", args.nodes, dir.display());
+    output!("starting {} nodes in {}", args.nodes, dir.display());
     let mut cluster = LocalCluster::prepare(&plan)?;
     let mut client = Client::with_credentials(ATTEMPT_TIMEOUT, cluster.credentials()?);
     cluster.start_all(&client, READY_TIMEOUT).await?;
     if secure {
-        tell!("the nodes use TLS and require a token; a client certificate is in {}", dir.join("tls").display());
+        output!("the nodes use TLS and require a token; a client certificate is in {}", dir.join("tls").display());
         client = token::client(&cluster, &client, ATTEMPT_TIMEOUT).await?;
     }
     show_tree(&cluster.nodes[0].url, &dir.join("tls"));
@@ -216,14 +216,14 @@ async fn run_demo(args: &Args, dir: &Path) -> Result<(bool, LocalCluster)> {
     let kill = kill_a_leader(&mut cluster, &traffic, &client).await?;
     let NodeKill { node, shard, in_flight, .. } = kill;
     bar.suspend(|| {
-        tell!("killed node {node}, leader of shard {shard}, with {in_flight} requests to that shard in flight")
+        output!("killed node {node}, leader of shard {shard}, with {in_flight} requests to that shard in flight")
     });
     if args.lose_node {
         let restored = wait_for_replication(&cluster, node, &traffic, &mut writers, &client, &bar).await?;
         let (after, took) = (restored.began - kill.at, restored.ended - restored.began);
         let (after, took, moves) = (after.as_secs_f64(), took.as_secs_f64(), restored.moves);
         bar.suspend(|| {
-            tell!("node {node} was declared lost after {after:.1} s; {moves} replicas were rebuilt in {took:.1} s, under load")
+            output!("node {node} was declared lost after {after:.1} s; {moves} replicas were rebuilt in {took:.1} s, under load")
         });
     }
     send_until(&traffic, &mut writers, &bar, began, began + half * 2).await?;
@@ -239,7 +239,7 @@ async fn run_demo(args: &Args, dir: &Path) -> Result<(bool, LocalCluster)> {
     } else {
         cluster.node(kill.node).start()?;
         wait_ready(cluster.node(kill.node), &client, READY_TIMEOUT).await?;
-        tell!("restarted node {}: it is ready", kill.node);
+        output!("restarted node {}: it is ready", kill.node);
     }
     let good = summarize(&traffic, &found, &kill, took, &cluster, under_replicated);
     Ok((good, cluster))
@@ -266,8 +266,8 @@ async fn wait_for_replication(
         for under_way in glance.moves.iter().filter(|under_way| shown.insert(under_way.id)) {
             let shard = &under_way.shard;
             match under_way.to {
-                Some(to) => bar.suspend(|| tell!("  copying {shard} to node {to}")),
-                None => bar.suspend(|| tell!("  removing node {node} from {shard}")),
+                Some(to) => bar.suspend(|| output!("  copying {shard} to node {to}")),
+                None => bar.suspend(|| output!("  removing node {node} from {shard}")),
             }
         }
         bar.set_message(format!("{} acknowledged; {}", human_bytes(traffic.acknowledged_bytes()), glance.summary()));
@@ -282,15 +282,15 @@ fn find_input(args: &Args) -> Result<Vec<Line>> {
             input::read_all(path, INPUT_BYTES_MAX).with_context(|| format!("reading {}", path.display()))?;
         let service = path.file_name().and_then(|name| name.to_str()?.split('.').next()).unwrap_or("input");
         set_default_service(&mut lines, service);
-        tell!("input: {} lines from {}", lines.len(), path.display());
+        output!("input: {} lines from {}", lines.len(), path.display());
         return Ok(lines);
     }
     let lines = read_var_log(Path::new("/var/log"));
     if lines.iter().map(|line| line.text.len()).sum::<usize>() >= *VAR_LOG_BYTES.start() {
-        tell!("input: {} lines from /var/log", lines.len());
+        output!("input: {} lines from /var/log", lines.len());
         return Ok(lines);
     }
-    tell!("input: {GENERATED_LINES} generated lines (/var/log has too little readable text)");
+    output!("input: {GENERATED_LINES} generated lines (/var/log has too little readable text)");
     Ok(LineGenerator::new(1).lines(GENERATED_LINES))
 }
 
@@ -487,21 +487,25 @@ fn summarize(
     let paused = longest(&mut kill.led_shards.iter().copied());
     let others = longest(&mut traffic.shards().into_iter().filter(|shard| !kill.led_shards.contains(shard)));
     let rate = totals.line_bytes as f64 / 1e6 / took.as_secs_f64();
-    tell!();
-    tell!("sent          {} records in {} requests", totals.sent, totals.requests);
-    tell!("acknowledged  {} records, {} of text, {rate:.0} MB/s", totals.acknowledged, human_bytes(totals.line_bytes));
-    tell!("found         {} records by offset, each compared byte by byte", found.found);
-    tell!("retried       {} requests", totals.retries);
-    tell!("in flight     {} requests to shard {} when node {} was killed", kill.in_flight, kill.shard, kill.node);
-    tell!("writes paused {} on the {} shards that node {} led", seconds(paused), kill.led_shards.len(), kill.node);
-    tell!("              {} on the other shards", seconds(others));
-    tell!("search at     {}", running_urls(cluster).first().map_or("", String::as_str));
+    output!();
+    output!("sent          {} records in {} requests", totals.sent, totals.requests);
+    output!(
+        "acknowledged  {} records, {} of text, {rate:.0} MB/s",
+        totals.acknowledged,
+        human_bytes(totals.line_bytes)
+    );
+    output!("found         {} records by offset, each compared byte by byte", found.found);
+    output!("retried       {} requests", totals.retries);
+    output!("in flight     {} requests to shard {} when node {} was killed", kill.in_flight, kill.shard, kill.node);
+    output!("writes paused {} on the {} shards that node {} led", seconds(paused), kill.led_shards.len(), kill.node);
+    output!("              {} on the other shards", seconds(others));
+    output!("search at     {}", running_urls(cluster).first().map_or("", String::as_str));
     if found.altered > 0 {
-        tell!("altered       {} records", found.altered);
-        found.altered_examples.iter().for_each(|shown| tell!("  {shown}"));
+        output!("altered       {} records", found.altered);
+        found.altered_examples.iter().for_each(|shown| output!("  {shown}"));
     }
     let short = under_replicated.map_or_else(String::new, |shards| format!(" under-replicated {shards}"));
-    tell!("missing {} duplicated {}{short}", found.missing, found.duplicated);
+    output!("missing {} duplicated {}{short}", found.missing, found.duplicated);
     let all = totals.sent == totals.acknowledged && found.found == totals.acknowledged;
     under_replicated.unwrap_or(0) == 0 && all && found.missing == 0 && found.duplicated == 0 && found.altered == 0
 }

@@ -11,7 +11,7 @@ use millpond::storage::snapshot_transfer::InstalledSnapshot;
 
 use super::ReplicaState;
 use crate::messages::ReplicaMessage;
-use crate::shards::copies::fetcher::{FetchReply, FetcherMessage};
+use crate::shards::transfer::fetcher::{FetchReply, FetcherMessage};
 use crate::supervision::ActorError;
 
 /// A snapshot that this replica needs.

@@ -11,8 +11,8 @@ use millpond::storage::snapshot;
 use tokio::time::timeout;
 
 use super::*;
-use crate::shards::copies::fetcher::fetcher_spec;
-use crate::shards::copies::tests::{
+use crate::shards::transfer::fetcher::fetcher_spec;
+use crate::shards::transfer::tests::{
     Node, SHARD, SOURCE, TARGET, pair_of, verified_snapshot_index, write_snapshot, write_snapshot_with_digest,
 };
 use crate::supervision::RestartPolicy;

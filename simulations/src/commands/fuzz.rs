@@ -90,7 +90,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let fuzzing = thread::Builder::new().name(THREAD.to_owned()).stack_size(STACK_BYTES).spawn(|| run.all())?;
     watch(&running, || fuzzing.is_finished());
     let report = fuzzing.join().map_err(|_| anyhow!("the fuzz harness panicked"))??;
-    tell!("{report}");
+    output!("{report}");
     Ok(if report.findings == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
@@ -113,7 +113,7 @@ fn watch(running: &AtomicU64, is_finished: impl Fn() -> bool) {
         if number != last.0 {
             last = (number, Instant::now(), false);
         } else if last.1.elapsed() > STUCK_AFTER && !last.2 {
-            tell!("STUCK: input {number} has been running for {} s\n", STUCK_AFTER.as_secs());
+            output!("STUCK: input {number} has been running for {} s\n", STUCK_AFTER.as_secs());
             last.2 = true;
         }
     }
@@ -185,7 +185,7 @@ impl FuzzRun {
                 }
                 if last_progress.elapsed() > PROGRESS_INTERVAL {
                     last_progress = Instant::now();
-                    tell!("{}\n", self.report.line());
+                    output!("{}\n", self.report.line());
                 }
             }
         }
@@ -241,7 +241,7 @@ impl FuzzRun {
         self.report.findings += 1;
         let path = self.out.join(format!("fuzz-{}-{number}.input", self.target.name()));
         fs::write(&path, &finding.bytes).with_context(|| format!("writing {}", path.display()))?;
-        tell!(
+        output!(
             "FOUND {} input {number}: {}\n{}\n({}; reproduce with: {} fuzz --target {} --seeds {number})\n\n",
             self.target.name(),
             finding.what,

@@ -45,8 +45,8 @@ fn mutants(args: &Args) -> Result<ExitCode> {
         }
         all &= found.is_some();
         match found {
-            Some(difference) => tell!("{name:<28} seed {:>4}  {}\n", difference.seed, difference.query),
-            None => tell!("{name:<28} was not detected\n"),
+            Some(difference) => output!("{name:<28} seed {:>4}  {}\n", difference.seed, difference.query),
+            None => output!("{name:<28} was not detected\n"),
         }
     }
     Ok(if all { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -70,11 +70,11 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     bar.finish_and_clear();
     if args.count {
         for construct in generate::constructs() {
-            tell!("{:>8}  {construct}\n", total.constructs.get(&construct).copied().unwrap_or(0));
+            output!("{:>8}  {construct}\n", total.constructs.get(&construct).copied().unwrap_or(0));
         }
     }
     for difference in total.differences.iter().take(args.show) {
-        tell!(
+        output!(
             "seed {}, query {}: {}\n{:?}\n{}\n\n",
             difference.seed,
             difference.number,
@@ -85,11 +85,11 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     }
     let rarest =
         generate::constructs().into_iter().map(|name| (total.constructs.get(&name).copied().unwrap_or(0), name)).min();
-    tell!("queries    {}\n", total.queries);
-    tell!("results    {} non-empty, {} failed in both evaluators\n", total.non_empty, total.failed);
+    output!("queries    {}\n", total.queries);
+    output!("results    {} non-empty, {} failed in both evaluators\n", total.non_empty, total.failed);
     if let Some((count, name)) = rarest {
-        tell!("rarest     {name}, {count} times\n");
+        output!("rarest     {name}, {count} times\n");
     }
-    tell!("differ     {}\n", total.differences.len());
+    output!("differ     {}\n", total.differences.len());
     Ok(if total.differences.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -49,7 +49,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let count = args.seeds.end - args.seeds.start;
     let bar = super::progress(count, "seeds");
     let (mut alike, mut broken, mut differing, mut first_error) = (0_u64, 0_u64, 0_u64, None);
-    let cases = args.seeds.clone().map(|seed| generator::draw(seed, args.cluster.nodes));
+    let cases = args.seeds.clone().map(|seed| generator::generate_case(seed, args.cluster.nodes));
     args.children.for_each_parallel(
         cases,
         |case| run_twice(args, case),
@@ -62,7 +62,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
                 }
                 Ok(Comparison::Differ(how)) => {
                     differing += 1;
-                    bar.suspend(|| tell!("seed {}: {how}\n", case.seed));
+                    bar.suspend(|| output!("seed {}: {how}\n", case.seed));
                 }
                 Err(error) => first_error = Some(error),
             }
@@ -71,7 +71,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     );
     bar.finish_and_clear();
     first_error.map_or(Ok(()), Err)?;
-    tell!("{alike} seeds were deterministic, {differing} were not; {broken} had the same violation in both runs\n");
+    output!("{alike} seeds were deterministic, {differing} were not; {broken} had the same violation in both runs\n");
     Ok(if differing == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 

@@ -61,23 +61,23 @@ pub(crate) fn run_and_report(case: Case, args: &RunCaseArgs, again: &str) -> Res
     let outcome = outcome::run_case(case, args.trace.as_deref())?;
     let passed = outcome.report.violations.is_empty();
     if args.json {
-        tell!("{}\n", serde_json::to_string(&outcome).expect("plain data"));
+        output!("{}\n", serde_json::to_string(&outcome).expect("plain data"));
     } else if passed {
         let (case, report) = (&outcome.case, &outcome.report);
         let seconds = report.virtual_ms as f64 / 1e3;
-        tell!(
+        output!(
             "passed     seed {} with {} nodes: {} faults in {seconds:.1} simulated seconds\n",
             case.seed,
             case.nodes,
             case.faults.len()
         );
-        tell!("trace      {} lines, digest {:016x}\n", report.lines, report.digest);
+        output!("trace      {} lines, digest {:016x}\n", report.lines, report.digest);
         let seen: Vec<String> = report.seen.iter().map(|(name, count)| format!("{name} {count}")).collect();
-        tell!("seen       {}\n", seen.join(", "));
-        tell!("process    {} getrandom calls, {} clock reads\n", outcome.random_calls, outcome.clock_calls);
+        output!("seen       {}\n", seen.join(", "));
+        output!("process    {} getrandom calls, {} clock reads\n", outcome.random_calls, outcome.clock_calls);
     } else {
         let case = outcome.case.clone();
-        tell!("{}", failure::describe(&case, &ChildExit::Finished(Box::new(outcome)), again));
+        output!("{}", failure::describe(&case, &ChildExit::Finished(Box::new(outcome)), again));
     }
     Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

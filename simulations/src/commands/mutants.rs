@@ -98,7 +98,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
         );
         rows.push((name, found));
     }
-    tell!("{}", table(&rows, args.count.then_some(seeds_max)));
+    output!("{}", table(&rows, args.count.then_some(seeds_max)));
     let all = rows.iter().all(|(_, found)| found.first.is_some());
     Ok(if all { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -148,8 +148,10 @@ impl MutantSearch<'_> {
         bar.set_position(from);
         bar.set_message(name.to_owned());
         let (mut broken, mut first_error) = (BTreeMap::new(), None);
-        let cases = (from..self.seeds_max)
-            .map(|seed| Case { mutant: Some(name.to_owned()), ..generator::draw(seed, self.args.cluster.nodes) });
+        let cases = (from..self.seeds_max).map(|seed| Case {
+            mutant: Some(name.to_owned()),
+            ..generator::generate_case(seed, self.args.cluster.nodes)
+        });
         self.args.children.for_each_parallel(
             cases,
             |case| self.args.children.run_child(&super::run_arguments(case)),
@@ -181,7 +183,7 @@ impl MutantSearch<'_> {
         if let Some(passes_without_mutant) = self.passes_without_mutant.get(&seed) {
             return Ok(*passes_without_mutant);
         }
-        let case = generator::draw(seed, self.args.cluster.nodes);
+        let case = generator::generate_case(seed, self.args.cluster.nodes);
         let passes_without_mutant =
             self.args.children.run_child(&super::run_arguments(&case))?.verdict() == RunStatus::Passed;
         if !passes_without_mutant {

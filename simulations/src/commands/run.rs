@@ -35,7 +35,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> Result<ExitCode> {
-    let case = Case { mutant: args.mutant, ..generator::draw(args.seed, args.cluster.nodes) };
+    let case = Case { mutant: args.mutant, ..generator::generate_case(args.seed, args.cluster.nodes) };
     let again = failure::run_command(&case);
     super::run_and_report(case, &args.play, &again)
 }

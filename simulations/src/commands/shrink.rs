@@ -51,7 +51,9 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let case = match (&args.plan, args.seed) {
         (Some(plan), _) => super::read_case(plan)?,
-        (None, Some(seed)) => Case { mutant: args.mutant.clone(), ..generator::draw(seed, args.cluster.nodes) },
+        (None, Some(seed)) => {
+            Case { mutant: args.mutant.clone(), ..generator::generate_case(seed, args.cluster.nodes) }
+        }
         (None, None) => unreachable!("clap requires a plan or a seed"),
     };
     let dir = tempfile::tempdir()?;
@@ -73,10 +75,10 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
         }
         None => failure::save_plan(Path::new("target/simulations"), "shrunk-", &shrunk.case)?,
     };
-    tell!("{}", failure::describe(&shrunk.case, &attempts.last, &failure::replay_command(&path)));
+    output!("{}", failure::describe(&shrunk.case, &attempts.last, &failure::replay_command(&path)));
     let state =
         if shrunk.is_minimal { "no smaller case fails" } else { "ran out of attempts, a smaller case may exist" };
-    tell!("shrunk     {faults} faults to {} in {} attempts: {state}\n", shrunk.case.faults.len(), shrunk.attempts);
+    output!("shrunk     {faults} faults to {} in {} attempts: {state}\n", shrunk.case.faults.len(), shrunk.attempts);
     Ok(ExitCode::SUCCESS)
 }
 

@@ -53,7 +53,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let bar = super::progress(count, "seeds");
     let (began, cpu) = (Instant::now(), children_cpu_time()?);
     let (mut totals, mut first_error) = (SweepTotals::default(), None);
-    let cases = args.seeds.clone().map(|seed| generator::draw(seed, args.cluster.nodes));
+    let cases = args.seeds.clone().map(|seed| generator::generate_case(seed, args.cluster.nodes));
     args.children.for_each_parallel(
         cases,
         |case| args.children.run_child(&super::run_arguments(case)),
@@ -77,13 +77,13 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     first_error.map_or(Ok(()), Err)?;
     let spent =
         SweepCost { cpu: children_cpu_time()?.saturating_sub(cpu), wall: began.elapsed(), jobs: args.children.jobs() };
-    tell!("{}", totals.summary(&args.seeds, args.cluster.nodes, &spent));
+    output!("{}", totals.summary(&args.seeds, args.cluster.nodes, &spent));
     for (case, ending) in totals.failures.values().take(args.show) {
-        tell!("\n{}", failure::describe(case, ending, &failure::run_command(case)));
+        output!("\n{}", failure::describe(case, ending, &failure::run_command(case)));
     }
     let unreached = totals.unreached(&args.require);
     for event in &unreached {
-        tell!(
+        output!(
             "\nno seed reached the required event `{event}`: run more seeds, or change the case generator to reach it"
         );
     }
@@ -173,7 +173,7 @@ mod tests {
     use crate::outcome::RunOutput;
 
     fn played(seed: u64, violations: &[&str], seen: &[(&str, u64)]) -> (Case, ChildExit) {
-        let case = generator::draw(seed, 3);
+        let case = generator::generate_case(seed, 3);
         let report = RunReport {
             violations: violations.iter().map(|text| (*text).to_owned()).collect(),
             seen: seen.iter().map(|(name, count)| ((*name).to_owned(), *count)).collect(),
@@ -190,8 +190,8 @@ mod tests {
         let runs = [
             played(1, &[], &[("elections", 3), ("credit stalls", 0)]),
             played(0, &["a record is gone"], &[("elections", 4)]),
-            (generator::draw(2, 3), ChildExit::Hung { after: 300, errors: String::new() }),
-            (generator::draw(3, 3), ChildExit::Died { status: "signal: 6".to_owned(), errors: String::new() }),
+            (generator::generate_case(2, 3), ChildExit::Hung { after: 300, errors: String::new() }),
+            (generator::generate_case(3, 3), ChildExit::Died { status: "signal: 6".to_owned(), errors: String::new() }),
         ];
         runs.into_iter().for_each(|(case, ending)| totals.add(case, ending));
         let spent = SweepCost { cpu: Duration::from_secs(2), wall: Duration::from_secs(1), jobs: 2 };

@@ -33,6 +33,6 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
         bar.inc(1);
     }
     bar.finish_and_clear();
-    tell!("{count} seeds passed: {total:?}\n");
+    output!("{count} seeds passed: {total:?}\n");
     Ok(ExitCode::SUCCESS)
 }

@@ -10,7 +10,7 @@ use crate::case::{Fault, Operation, TimedFault, TimedOperation};
 const SEEDS: u64 = 2_000;
 
 fn cases() -> impl Iterator<Item = Case> {
-    [3, 5].into_iter().flat_map(|nodes| (0..SEEDS).map(move |seed| draw(seed, nodes)))
+    [3, 5].into_iter().flat_map(|nodes| (0..SEEDS).map(move |seed| generate_case(seed, nodes)))
 }
 
 /// Returns the cases with fixed membership.
@@ -28,16 +28,16 @@ fn kind(of: &impl serde::Serialize) -> String {
 #[test]
 fn the_same_seed_generates_the_same_case() {
     for (seed, nodes) in [(0, 3), (1, 3), (77, 5), (u64::MAX, 3)] {
-        assert_eq!(draw(seed, nodes), draw(seed, nodes));
+        assert_eq!(generate_case(seed, nodes), generate_case(seed, nodes));
     }
-    assert_ne!(draw(1, 3).knobs, draw(2, 3).knobs);
+    assert_ne!(generate_case(1, 3).knobs, generate_case(2, 3).knobs);
     assert_ne!(stream(1, "network").next_u64(), stream(1, "workload").next_u64());
 }
 
 #[test]
 fn the_first_hundred_seeds_use_every_protocol() {
     let spoken: BTreeSet<String> =
-        (0..100).flat_map(|seed| draw(seed, 3).knobs.dialects).map(|dialect| kind(&dialect)).collect();
+        (0..100).flat_map(|seed| generate_case(seed, 3).knobs.dialects).map(|dialect| kind(&dialect)).collect();
     assert_eq!(spoken.len(), millpond_actors::testbed::encoders::WireProtocol::all().len() - 1, "{spoken:?}");
 }
 

@@ -359,7 +359,7 @@ mod tests {
 
     #[test]
     fn every_generated_query_parses() {
-        let knobs = crate::generator::draw(1, 3).knobs;
+        let knobs = crate::generator::generate_case(1, 3).knobs;
         for seed in 0..60 {
             let context =
                 QueryContext { knobs: &knobs, from: 0, to: 9 * SECOND, anchor: SECOND, offsets_known: seed % 2 == 0 };

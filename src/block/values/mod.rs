@@ -155,7 +155,7 @@ impl LazyStrings<'_> {
 /// memory if there are many variables and many templates.
 const TEMPLATE_SLOTS_PER_STRING: usize = 128;
 
-/// An index into `Columns::of`.
+/// An index into `ValueColumns::of`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ValueColumn {
     Encodings,

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::normalize::{self, ORIGINAL_TIMESTAMP, Repair, SERVICE_NAME, level_of_fields, service_of_labels};
 
-/// Flags that distinguish the events hashed into `Intake::decisions_hash` from the plain number of a record with a rejected timestamp.
+/// Flags that distinguish the events hashed into `DecodedRequest::decisions_hash` from the plain number of a record with a rejected timestamp.
 const REPLACED: u64 = 1 << 62;
 const VERSION: u64 = 1 << 63;
 

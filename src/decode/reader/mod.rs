@@ -144,7 +144,7 @@ impl LogReader {
     }
 
     /// Creates a reader for `/api/v1/records`, which keeps the sender's timestamps and labels. See
-    /// [`crate::normalize::Source::is_explicit`].
+    /// [`crate::normalize::::is_explicit`].
     pub fn explicit(format: InputFormat, time_context: TimeContext) -> Self {
         Self { is_explicit: true, ..Self::new(format, time_context) }
     }

@@ -531,7 +531,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Returns whether records of these sizes fit in the tail and the spares. Must mirror `place`.
+    /// Returns whether records of these sizes fit in the tail and the spares. Must mirror `queue_record`.
     fn fits(&self, sizes: &[u64], small: bool) -> bool {
         let mut spares = self.files.capacities();
         let mut remaining = self.tail_free_bytes(small);

@@ -84,33 +84,33 @@ def holds(job: Job, sender: str) -> bool:
     return stored == job.records
 
 
-def configure(folder: Path) -> dict[str, int]:
+def configure(directory: Path) -> dict[str, int]:
     ports = {name: free_port() for name in ["http", "peer", *LISTENERS]}
     member = f'id = 1, name = "node-1", peer = "{HOST}:{ports["peer"]}", http = "{HOST}:{ports["http"]}"'
-    (folder / "cluster.toml").write_text(f'name = "senders"\nshards = 4\nnodes = [{{ {member} }}]\n')
+    (directory / "cluster.toml").write_text(f'name = "senders"\nshards = 4\nnodes = [{{ {member} }}]\n')
     tls = 'certificate = "tls/node-1.pem", key = "tls/node-1.key", authority = "tls/authority.pem"'
     listeners = "".join(f'[[listeners]]\naddress = "{HOST}:{ports[name]}"\n{lines}\n' for name, lines in LISTENERS.items())
-    (folder / "node.toml").write_text(f'cluster = "cluster.toml"\ndata = "data"\nauthentication = true\ntls = {{ {tls} }}\n{listeners}')
-    (folder / "shared.key").write_text("a shared key\n")
+    (directory / "node.toml").write_text(f'cluster = "cluster.toml"\ndata = "data"\nauthentication = true\ntls = {{ {tls} }}\n{listeners}')
+    (directory / "shared.key").write_text("a shared key\n")
     return ports
 
 
-def main(folder: Path, millpond: str, *chosen: str) -> bool:
+def main(directory: Path, millpond: str, *chosen: str) -> bool:
     def run(words: str, check: bool = True) -> str:
-        return subprocess.run([millpond, *words.split()], cwd=folder, check=check, capture_output=True, text=True).stdout.strip()
+        return subprocess.run([millpond, *words.split()], cwd=directory, check=check, capture_output=True, text=True).stdout.strip()
 
     # An inherited value would override the CA that is passed to a client.
-    os.environ["REQUESTS_CA_BUNDLE"] = f"{folder}/tls/authority.pem"
-    ports = configure(folder)
+    os.environ["REQUESTS_CA_BUNDLE"] = f"{directory}/tls/authority.pem"
+    ports = configure(directory)
     url, deadline = f"https://{HOST}:{ports['http']}", time.monotonic() + WITHIN_SECONDS
     run("certs create --cluster cluster.toml")
     run("certs client write")
-    with daemons.running([millpond, "serve", "--config", "node.toml"], cwd=folder, env={"MILLPOND_LOG": "warn"}):
+    with daemons.running([millpond, "serve", "--config", "node.toml"], cwd=directory, env={"MILLPOND_LOG": "warn"}):
         admin = f"--node {url} --authority tls/authority.pem --token-file data/admin.key"
         while not json.loads(run(f"status --json {admin}", check=False) or "{}").get("ready") and time.monotonic() < deadline:
             time.sleep(0.2)
         token = run(f"token create senders --role write,read {admin}")
-        job = Job(folder, ports, url, token, "a shared key", *(f"{folder}/tls/{file}" for file in ["authority.pem", "write.pem", "write.key"]), [])
+        job = Job(directory, ports, url, token, "a shared key", *(f"{directory}/tls/{file}" for file in ["authority.pem", "write.pem", "write.key"]), [])
         return all([holds(replace(job, records=records_of(sender)), sender) for sender in chosen or SENDERS])
 
 

@@ -48,9 +48,9 @@ def relaying(command: list[object], port: int, job: Job) -> Iterator[None]:
 
 
 def rsyslog(job: Job, output: str) -> Running:
-    port, settings = free_port(), job.folder / "rsyslog.conf"
+    port, settings = free_port(), job.directory / "rsyslog.conf"
     settings.write_text(f"""
-        global(workDirectory="{job.folder}" parser.escapeControlCharactersOnReceive="off" net.enableDNS="off"
+        global(workDirectory="{job.directory}" parser.escapeControlCharactersOnReceive="off" net.enableDNS="off"
                defaultNetstreamDriverCAFile="{job.authority}" defaultNetstreamDriverCertFile="{job.certificate}"
                defaultNetstreamDriverKeyFile="{job.key}")
         module(load="imtcp")
@@ -83,7 +83,7 @@ def omelasticsearch(job: Job) -> Running:
 
 
 def syslog_ng(job: Job) -> Running:
-    port, settings = free_port(), job.folder / "syslog-ng.conf"
+    port, settings = free_port(), job.directory / "syslog-ng.conf"
     settings.write_text(f"""@version: 3.38
         options {{ frac-digits(6); keep-hostname(yes); use-dns(no); dns-cache(no); }};
         log {{
@@ -92,14 +92,14 @@ def syslog_ng(job: Job) -> Running:
                 tls(ca-file("{job.authority}") cert-file("{job.certificate}") key-file("{job.key}"))); }};
         }};
     """)
-    files = [f"--{option}={job.folder}/{option}" for option in ["persist-file", "pidfile", "control"]]
+    files = [f"--{option}={job.directory}/{option}" for option in ["persist-file", "pidfile", "control"]]
     modules = f"--module-path={next(ROOT.rglob('libafsocket.so')).parent}"
     return relaying([ROOT / "usr/sbin/syslog-ng", "--foreground", "--no-caps", "-f", settings, modules, *files], port, job)
 
 
 def journal_upload(job: Job) -> None:
     """Writes the records to a real journal file and uploads it."""
-    export, journal = b"", job.folder / "shop.journal"
+    export, journal = b"", job.directory / "shop.journal"
     for at, record in enumerate(job.records, 1):
         fields = {"__REALTIME_TIMESTAMP": record.ms * 1000, "__MONOTONIC_TIMESTAMP": at, "_BOOT_ID": "1" * 32, "PRIORITY": SEVERITIES[record.level]}
         export += "".join(f"{name.upper()}={value}\n" for name, value in {**fields, **record.fields}.items()).encode()

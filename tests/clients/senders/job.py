@@ -39,7 +39,7 @@ class Record:
 
 @dataclass
 class Job:
-    folder: Path
+    directory: Path
     ports: dict[str, int]
     url: str
     token: str

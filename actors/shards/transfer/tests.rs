@@ -30,9 +30,9 @@ use crate::env::knobs::Knobs;
 use crate::env::{Env, Frame, InlineBlocking, PeerLink};
 use crate::host::system::{ProcessExit, SystemClock, SystemRandom};
 use crate::links::{Inbound, Links, PeerState, RpcResponder};
-use crate::shards::copies::fetcher::{FetchReply, FetcherMessage, fetcher_address, fetcher_spec};
 use crate::shards::snapshotter::{ObsoleteSegments, SnapshotterMessage};
 use crate::shards::snapshotter_spec;
+use crate::shards::transfer::fetcher::{FetchReply, FetcherMessage, fetcher_address, fetcher_spec};
 use crate::state::NodeState;
 use crate::supervision::{ChildSpec, ROOT, Root, SupervisorActor, TreeHandle, TreeIdentity, spawn_root};
 
