@@ -17,7 +17,7 @@ pub struct TokenRequest {
     /// A LogQL selector for the streams that the token may read. `None` means all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub select: Option<String>,
-    /// The lifetime in seconds. `None` means until it is revoked.
+    /// The token's lifetime in seconds. `None` means valid until revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_in: Option<u64>,
 }
@@ -35,7 +35,7 @@ pub struct TokenReport {
     pub created: Option<String>,
     /// The expiry time, in RFC 3339 format. `None` means valid until revoked.
     pub expires: Option<String>,
-    /// The secret. Present only in the response that creates the token.
+    /// The token's secret, which clients send. Present only in the response that creates the token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
 }

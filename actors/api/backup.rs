@@ -50,7 +50,7 @@ pub struct EndedBackupReport {
     pub url: String,
     #[serde(flatten)]
     pub counts: BackupCounts,
-    /// Set if the backup failed.
+    /// The error message, if the backup failed.
     pub error: Option<String>,
 }
 
@@ -60,18 +60,18 @@ pub struct BackupCounts {
     /// The number of shards in the cluster.
     pub shards: u64,
     pub shards_done: u64,
-    /// Segments found so far.
+    /// The number of segments to back up that have been listed so far.
     pub segments: u64,
     pub segments_uploaded: u64,
-    /// Segments that were already in the store.
+    /// Segments that were not uploaded because the backup store already had them.
     pub segments_reused: u64,
     /// Segments that were read from another replica because the leader's file did not match its manifest.
     #[serde(default)]
     pub segments_elsewhere: u64,
-    /// The total size of the segments found so far.
+    /// The total size of the segments to back up that have been listed so far.
     pub bytes: u64,
     pub bytes_uploaded: u64,
-    /// Bytes that were already in the store.
+    /// Bytes that were not uploaded because the backup store already had them.
     pub bytes_reused: u64,
 }
 
@@ -80,7 +80,7 @@ pub struct BackupCounts {
 pub struct RetentionReport {
     /// The maximum age of a record.
     pub age: Option<String>,
-    /// The maximum size of the sealed records.
+    /// The maximum total size of the segments.
     pub bytes: Option<String>,
     #[serde(default)]
     pub rules: Vec<RetentionRuleReport>,
@@ -92,6 +92,6 @@ pub struct RetentionRuleReport {
     /// A LogQL stream selector.
     pub selector: String,
     pub age: String,
-    /// `None` if the rule applies to all tenants.
+    /// The tenant that this retention rule applies to, or `None` for all tenants.
     pub tenant: Option<String>,
 }

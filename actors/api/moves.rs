@@ -17,7 +17,7 @@ pub struct MoveReport {
     pub why: String,
     /// The progress as text, as reported by the leader of the metadata group.
     pub stage: String,
-    /// Like `stage`, but machine-readable. `None` if the leader did not report it.
+    /// The move's progress in machine-readable form. `None` if the metadata group's leader did not report it.
     #[serde(default)]
     pub step: Option<MoveStage>,
     /// The progress of the snapshot transfer, if one is running.
@@ -25,7 +25,7 @@ pub struct MoveReport {
     pub copy: Option<TransferReport>,
 }
 
-/// A replica move that the planner proposes.
+/// A replica move that the rebalancer has planned but not started.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProposedMoveReport {
     /// The Raft group, such as `shard-3` or `metadata`.
@@ -38,7 +38,7 @@ pub struct ProposedMoveReport {
     pub why: String,
 }
 
-/// The progress of a move.
+/// The stage that a replica move has reached.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MoveStage {
@@ -74,7 +74,7 @@ impl std::fmt::Display for MoveStage {
     }
 }
 
-/// The content of a transfer.
+/// The kind of data that a replica is downloading from another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TransferKind {
@@ -84,7 +84,7 @@ pub enum TransferKind {
     Repair,
 }
 
-/// A transfer in progress.
+/// The progress of a download of a snapshot or a repair file from another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransferReport {
     /// The Raft group, such as `shard-3` or `metadata`.
@@ -94,9 +94,9 @@ pub struct TransferReport {
     pub source: Option<NodeId>,
     /// Bytes received so far.
     pub bytes: u64,
-    /// The total size, or 0 until the source has reported it.
+    /// The total size of the transfer, or 0 until the source node has reported it.
     pub total_bytes: u64,
-    /// The rate over the last few seconds.
+    /// The transfer rate over the last few seconds.
     pub bytes_per_second: u64,
     /// Seconds since the last byte arrived.
     pub idle_seconds: u64,

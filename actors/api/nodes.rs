@@ -14,20 +14,20 @@ pub struct NodeReport {
     pub node: NodeId,
     pub name: String,
     pub version: String,
-    /// The id of its data directory.
+    /// The id of the node's data directory.
     pub store: String,
     /// Identifies this run of the process.
     pub boot: BootId,
-    /// The address for peers.
+    /// The address that other nodes connect to.
     pub address: String,
-    /// The address for clients.
+    /// The address that HTTP clients connect to.
     pub http: String,
-    /// Empty if it has no zone.
+    /// The node's availability zone, or empty if it has none.
     pub zone: String,
-    /// The id of its cluster.
+    /// The id of the node's cluster, if it belongs to one.
     pub cluster: Option<String>,
-    /// `forming` while it waits for its peers, `outside` if a cluster exists that does not list its data directory as a member, or
-    /// `member`.
+    /// The node's progress in joining a cluster: `forming` while it waits for its peers, `outside` if a cluster exists that does not list
+    /// its data directory as a member, or `member`.
     pub phase: String,
     /// Explains what the node is waiting for, and the operator's next step.
     pub waits: Option<String>,
@@ -39,11 +39,11 @@ pub struct NodeReport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinCandidate {
     pub node: NodeId,
-    /// The id of its data directory.
+    /// The id of the node's data directory.
     pub store: String,
-    /// The address for peers.
+    /// The address that other nodes connect to.
     pub address: String,
-    /// Empty if it has no zone.
+    /// The node's availability zone, or empty if it has none.
     pub zone: String,
     /// Explains what the node is waiting for.
     pub waits: Option<String>,
@@ -67,7 +67,7 @@ impl NodeReport {
         JoinCandidate { node, store: data_dir, address, zone, waits }
     }
 
-    /// Returns the part that may be shown without authentication.
+    /// Returns the node's membership status, which may be shown without authentication.
     pub fn membership(self) -> MembershipStatus {
         match (&self.cluster, &self.state) {
             (None, _) => MembershipStatus::None(self.join_candidate()),
@@ -84,7 +84,7 @@ pub struct ClusterReport {
     pub seen_from: NodeId,
     /// The cluster id, or `None` until the cluster has formed.
     pub cluster: Option<String>,
-    /// The version of the shard map.
+    /// The version of the shard map, which assigns replicas to nodes.
     pub epoch: u64,
     /// The replication factor.
     pub copies: u32,
@@ -128,32 +128,33 @@ pub struct MemberReport {
     pub name: Option<String>,
     /// `active`, `draining` or `removed`.
     pub state: String,
-    /// Empty if it has no zone.
+    /// The node's availability zone, or empty if it has none.
     pub zone: String,
-    /// The address for peers.
+    /// The address that other nodes connect to.
     pub address: String,
-    /// The URL for clients, if known.
+    /// The URL that HTTP clients use for this node, if known.
     pub url: Option<String>,
-    /// The id of its data directory.
+    /// The id of the node's data directory.
     pub store: String,
-    /// The number of voting shard replicas on it.
+    /// The number of voting shard replicas on this node.
     pub replicas: usize,
-    /// The number of its replicas that were lost with its data directory and have not been moved yet.
+    /// The number of replicas that were lost with this node's data directory and have not been rebuilt yet.
     pub lost: usize,
-    /// The number of replicas that are moving to it.
+    /// The number of replicas that are moving to this node.
     pub joining: usize,
-    /// The number of shards that it leads.
+    /// The number of shards that this node leads.
     pub leads: usize,
-    /// True if it is a voter of the metadata group, false if it is a learner.
+    /// True if this node is a voter of the metadata Raft group, false if it is a learner.
     pub votes: bool,
-    /// The responding node's link to it: `self`, `connected`, `connecting`, `suspected`, `refused` or `none`.
+    /// The state of the responding node's connection to this node: `self`, `connected`, `connecting`, `suspected`, `refused` or `none`.
     pub link: String,
-    /// The reason why the link is not connected.
+    /// The reason why the responding node is not connected to this node.
     pub reason: Option<String>,
-    /// Its clock skew relative to the other nodes, in milliseconds. Negative if it is behind.
+    /// This node's clock skew relative to the other nodes, in milliseconds. Negative if its clock is behind.
     #[serde(default)]
     pub clock_ahead_ms: i64,
-    /// The id of the empty data directory that it restarted with. The node waits until an operator replaces `store` with it.
+    /// Set if the node lost its data directory and restarted with an empty one: the new directory's id. The node waits until an operator
+    /// runs `millpond node replace`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_store: Option<String>,
 }

@@ -17,7 +17,7 @@ pub struct ReplicaStatus {
     pub leader: Option<NodeId>,
     /// The last index that was removed from the Raft log.
     pub trimmed: Index,
-    /// The last index whose records are in registered segments.
+    /// The last Raft log index whose records have been written to the shard's segments.
     pub sealed: Index,
     pub applied: Index,
     pub committed: Index,
@@ -25,21 +25,21 @@ pub struct ReplicaStatus {
     pub persisted: Index,
     /// The last index of the Raft log.
     pub appended: Index,
-    /// The lowest offset that retention has not removed.
+    /// The lowest record offset that retention has not removed.
     pub first_offset: Offset,
     /// The offset that the next record will get.
     pub next_offset: Offset,
-    /// Raw bytes of applied records that are not in a registered segment.
+    /// The uncompressed size of the head: the applied records that are not in a segment yet.
     pub head_bytes: u64,
-    /// The part of `head_bytes` that no seal has claimed yet.
+    /// The bytes in the head that are not already being sealed into a segment.
     pub unsealed_bytes: u64,
-    /// Memory used by the records of `head_bytes`.
+    /// Memory used by the head: the records that are not in a segment yet.
     #[serde(default)]
     pub head_memory: u64,
-    /// Memory used by the records of `unsealed_bytes`.
+    /// Memory used by the head's records that are not already being sealed into a segment.
     #[serde(default)]
     pub unsealed_memory: u64,
-    /// The number of registered segments.
+    /// The number of segments in the shard.
     pub segments: usize,
     pub segment_bytes: u64,
     /// The Raft membership as of the applied index.
@@ -113,13 +113,13 @@ pub enum ReplicaRole {
 pub struct FollowerStatus {
     pub replica: ReplicaId,
     pub learner: bool,
-    /// True if it has all of the leader's entries except those in flight.
+    /// True if the follower has all of the leader's entries except those in flight.
     pub caught_up: bool,
     pub node: NodeId,
-    /// The highest index that it is known to have persisted.
+    /// The highest Raft log index that the follower is known to have persisted.
     pub matched: Index,
-    /// True if it has responded recently.
+    /// True if the follower has responded to the leader recently.
     pub active: bool,
-    /// True if it needs entries that the leader's Raft log no longer holds.
+    /// True if the follower needs entries that the leader's Raft log no longer holds.
     pub needs_snapshot: bool,
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 pub const RESTORE_STEPS_PATH: &str = "/api/v1/restore/steps";
 
-/// The request body.
+/// The body of `POST /api/v1/restore/steps`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreStepRequest {
@@ -24,16 +24,16 @@ pub enum RestoreStep {
     Begin,
     /// Sets tenant limits. If they include a retention, the response waits until every node has applied it.
     Limits(BTreeMap<String, TenantLimits>),
-    /// All records are stored.
+    /// Reports that all of the backup's records have been restored.
     End { records: u64 },
-    /// Adds tokens.
+    /// Restores access tokens from the backup.
     Tokens(Vec<RestoredToken>),
 }
 
-/// The response to a step.
+/// The response to `POST /api/v1/restore/steps`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct RestoreStepReport {
-    /// The reason for each token that the cluster rejected, by name.
+    /// Maps the name of each token that the cluster did not restore to the reason.
     pub refused: BTreeMap<String, String>,
 }
 

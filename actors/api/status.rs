@@ -20,11 +20,11 @@ pub struct StatusReport {
     pub seconds: f64,
     /// The cluster's name.
     pub cluster: String,
-    /// The fingerprint of the cluster's settings, in hexadecimal.
+    /// A hash of the cluster-wide settings, in hexadecimal.
     pub fingerprint: String,
     /// True if the node is serving its shards.
     pub ready: bool,
-    /// The reason why it is not ready.
+    /// The reason why the node is not ready.
     pub reason: Option<String>,
     /// The number of actors in each state.
     pub actors: Vec<(ActorState, usize)>,
@@ -56,7 +56,7 @@ pub struct SpaceReport {
 pub enum Watermark {
     #[default]
     None,
-    /// An operator should free or add space.
+    /// The disk is filling up. An operator should free or add space.
     Warning,
     /// Ingest is rejected, to leave space for sealing, retention and consensus.
     Refusing,
@@ -84,9 +84,9 @@ impl DiskUsage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RejectedRecordsReport {
     pub protocol: String,
-    /// The reason, as labelled in the metrics.
+    /// The reason for the rejection, as labelled in the metrics.
     pub reason: String,
-    /// A record that is sent again is counted again.
+    /// The number of rejected records. A record that is resent and rejected again counts twice.
     pub records: u64,
     /// Seconds since the last rejection.
     pub seconds_ago: u64,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ActorState {
-    /// An incarnation is starting and does not handle messages yet.
+    /// The actor is starting or restarting and does not handle messages yet.
     Starting,
     Running,
     /// The actor failed and is waiting to be restarted.
@@ -51,25 +51,25 @@ pub struct TreeReport {
 /// One actor of a [`TreeReport`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ActorReport {
-    /// Unique within the node.
+    /// The actor's full name, such as `shard-3/replica`. Unique within the node.
     pub name: String,
-    /// The last component of the name, without its number.
+    /// The last component of the actor's name without its number, such as `shard` for `shard-3`.
     pub kind: String,
     /// The supervisor's name, or `None` for the root.
     pub parent: Option<String>,
     pub state: ActorState,
     /// The time at which the actor entered `state`, in RFC 3339 format.
     pub since: String,
-    /// The time spent in `state`.
+    /// Seconds that the actor has been in its current state.
     pub seconds: f64,
     pub restarts: u64,
-    /// The reason for the last exit.
+    /// The reason why the actor last exited.
     pub last_reason: Option<String>,
     /// The time of the last exit, in RFC 3339 format.
     pub last_exit: Option<String>,
     /// The number of queued messages.
     pub mailbox: u64,
-    /// The number of messages handled by all incarnations.
+    /// The number of messages that the actor has handled, across restarts.
     pub handled: u64,
     /// The restart policy, as text.
     pub restart: Option<String>,

@@ -29,7 +29,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::credentials::Credentials;
 
 const KEY_HEADER: &str = "idempotency-key";
-/// Short, because nodes are expected to be on a nearby network.
+/// The TCP connect timeout. Short, because nodes are expected to be on a nearby network.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The initial and the maximum delay before a retry.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
@@ -146,7 +146,7 @@ impl Client {
 /// The result of one attempt to store records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PushOutcome {
-    /// Stored on a majority.
+    /// The records are stored on a majority of replicas.
     Stored {
         /// The shards that were written, if the node reported them.
         shards: Vec<u32>,
@@ -154,10 +154,10 @@ pub enum PushOutcome {
     /// The records may or may not be stored. The same request must be sent again in full.
     Retry {
         reason: String,
-        /// The node's `Retry-After`.
+        /// The delay from the response's `Retry-After` header.
         after: Option<Duration>,
     },
-    /// Rejected, fully or in part. A retry would change nothing.
+    /// The node rejected some or all of the records. A retry would change nothing.
     Refused { status: StatusCode, text: String },
 }
 
@@ -204,7 +204,7 @@ pub enum PushError {
     },
 }
 
-/// A push that is stored on a majority.
+/// The acknowledgement of a push that is stored on a majority of replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PushAck {
     /// The shards that were written, if the node reported them.
@@ -220,7 +220,7 @@ pub struct Pusher {
     client: Client,
     nodes: Vec<String>,
     current_node: usize,
-    /// The time for which one body is retried.
+    /// How long a push is retried before it fails.
     pub retry_timeout: Duration,
     /// Whether nodes are asked to replace unusable timestamps instead of refusing their records.
     pub is_lenient: bool,

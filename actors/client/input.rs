@@ -18,7 +18,7 @@ use millpond_decode::reader::{FileOptions, InputFormat, LogReader, ReadRecord, s
 /// The size of the read buffer.
 pub const READ_BUFFER_BYTES: usize = 1 << 16;
 
-/// One line to send.
+/// A log line to send, with its labels, timestamp and fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Line {
     /// Labels that were extracted from the line.
@@ -74,7 +74,7 @@ impl Line {
         let level = record.level_field();
         let RawRecord { time, mut text, mut labels, fields: mut metadata, service, .. } = record;
         labels.extend(service.map(|service| (Text::from_static("service_name"), service)));
-        // Every line has these two labels anyway.
+        // Reserve two label slots, because `millpond send` adds `service_name` and `host` to every line.
         let mut names: BTreeSet<&[u8]> = [&b"service_name"[..], b"host"].into();
         names.extend(given.iter().map(|(name, _)| name.as_bytes()));
         if names.len() < LABELS_MAX && labels.iter().any(|(name, _)| name.as_bytes() == b"level") {

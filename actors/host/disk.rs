@@ -28,7 +28,7 @@ static ZEROS: [u8; 1 << 16] = [0; 1 << 16];
 /// The reason that a data directory cannot be used.
 #[derive(Debug, Error)]
 pub enum DataDirError {
-    /// Another process holds the lock.
+    /// Another process holds the data directory's lock.
     #[error("the data directory {dir} is in use by process {holder}: stop it, or give this node its own directory")]
     InUse {
         dir: PathBuf,
@@ -50,9 +50,9 @@ impl DataDirError {
 #[derive(Debug)]
 pub struct DataDirDisk {
     root: PathBuf,
-    /// The files opened read-only.
+    /// A cache of descriptors for the files that are opened read-only.
     open_files: OpenFiles,
-    /// Holds the lock until it is dropped.
+    /// The lock file, which keeps the data directory locked until it is dropped.
     _lock: File,
 }
 

@@ -19,7 +19,7 @@ use crate::supervision::{Actor, ActorError, SelfRef};
 pub enum DiskWatchMessage {
     /// Checks the disk usage.
     Check,
-    /// The free and total bytes.
+    /// The result of a disk usage check: the free and the total bytes.
     Checked(io::Result<(u64, u64)>),
 }
 
@@ -29,7 +29,7 @@ pub struct DiskWatch;
 
 #[derive(Debug)]
 pub struct DiskWatchArguments {
-    /// Contains the watermarks.
+    /// The node's limits, which include the disk usage thresholds.
     pub limits: NodeLimits,
     pub node_state: NodeState,
     pub env: Env,
@@ -38,7 +38,7 @@ pub struct DiskWatchArguments {
 #[derive(Debug)]
 pub struct DiskWatchState {
     arguments: DiskWatchArguments,
-    /// Whether a check is running on a worker thread.
+    /// Whether a disk usage check is running on a worker thread.
     checking: bool,
 }
 
@@ -69,7 +69,7 @@ impl Actor for DiskWatch {
                 let (disk, myself) = (Arc::clone(&state.arguments.env.disk), myself.clone());
                 let check = move || {
                     let seen = disk.free_bytes().and_then(|free| Ok((free, disk.total_bytes()?)));
-                    // The send fails only if this incarnation of the actor has stopped.
+                    // The send fails only if the actor has stopped or restarted.
                     let _ = myself.cast(DiskWatchMessage::Checked(seen));
                 };
                 state.arguments.env.blocking.run(Pool::Work, Box::new(check));
@@ -100,7 +100,7 @@ impl DiskWatchState {
     }
 }
 
-/// Logs a change of watermark.
+/// Logs that disk usage has crossed a watermark.
 fn log_watermark_change(before: Watermark, usage: &DiskUsage) {
     let (used, free_bytes) = (usage.used_percent(), usage.free_bytes);
     match usage.mark {

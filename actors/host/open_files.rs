@@ -38,7 +38,7 @@ struct ReadOnlyFile {
     path: PathBuf,
     files: OpenFiles,
     file: Mutex<Option<Arc<File>>>,
-    /// Whether the file was read since it was last considered for eviction.
+    /// Whether the file was read since the descriptor cache last considered closing it.
     is_used: AtomicBool,
     /// Whether the file was, or is about to be, deleted or renamed.
     is_unlinked: AtomicBool,
@@ -71,7 +71,7 @@ impl OpenFiles {
 
     /// Registers a newly opened file and closes the least recently read files until the limit is met.
     fn opened(&self, read: &Arc<ReadOnlyFile>) {
-        // Dropping the last handle to a file locks the state, so these must be dropped after the lock is released.
+        // Dropping the last handle to a file takes the cache's lock, so keep the handles until the lock is released.
         let mut visited = Vec::new();
         let mut state = locked(&self.0.state);
         if read.is_unlinked.load(Ordering::Relaxed) {

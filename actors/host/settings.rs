@@ -12,7 +12,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The reason that the configuration could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
-    #[error("{}: {source}", path.display())]
+    #[error("cannot read {}: {source}", path.display())]
     Read { path: PathBuf, source: io::Error },
     #[error("{}: the file has {bytes} bytes, but a configuration file may have at most {FILE_BYTES_MAX}", path.display())]
     TooLarge { path: PathBuf, bytes: u64 },
@@ -104,6 +104,6 @@ mod tests {
     #[test]
     fn the_error_for_a_missing_file_includes_its_path() {
         let error = load(Some(Path::new("nowhere/node.toml")), |_| {}).unwrap_err();
-        assert!(error.to_string().starts_with("nowhere/node.toml: "), "{error}");
+        assert!(error.to_string().starts_with("cannot read nowhere/node.toml: "), "{error}");
     }
 }

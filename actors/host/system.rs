@@ -44,7 +44,8 @@ pub struct SystemThreads {
     runtime: tokio::runtime::Handle,
 }
 
-/// The permits of each pool. A busy pool cannot take another pool's permits, but all pools share the CPU cores.
+/// One semaphore per kind of blocking work, which limits its concurrency. A busy kind cannot take another's permits, but all share the CPU
+/// cores.
 #[derive(Debug)]
 struct Pools {
     work: Arc<Semaphore>,
@@ -55,7 +56,8 @@ struct Pools {
 }
 
 impl SystemThreads {
-    /// Starts the WAL thread. Each pool except compaction gets one permit per CPU core.
+    /// Starts the WAL thread and creates the worker pools. Each pool runs one job per CPU core at a time, except compaction, which runs
+    /// one.
     pub fn start() -> std::io::Result<Self> {
         let (log, jobs) = mpsc::channel::<Box<dyn FnOnce() + Send>>();
         std::thread::Builder::new().name("log".to_owned()).spawn(move || {

@@ -21,11 +21,11 @@ const FILTER: &str = "info,ractor=warn,ractor_cluster=warn";
 /// The reason that logging could not be initialized.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
-    /// The filter is malformed.
+    /// The log filter in `MILLPOND_LOG` is malformed.
     #[error("{FILTER_VARIABLE}={text}: {source}; use for example info,millpond_actors=debug")]
     Filter { text: String, source: tracing_subscriber::filter::ParseError },
     /// A global subscriber is already installed.
-    #[error("telemetry was started twice")]
+    #[error("cannot initialize logging: it was already initialized")]
     Started,
 }
 
@@ -49,7 +49,7 @@ pub fn start(format: LogFormat) -> Result<(), TelemetryError> {
     Ok(())
 }
 
-/// Builds the filter. The user's directives are appended to the default, so they only need to list what differs.
+/// Builds the log filter. The user's directives are appended to the default, so they only need to list what differs.
 fn filter(chosen: Option<&str>) -> Result<EnvFilter, TelemetryError> {
     let text = match chosen.map(str::trim).filter(|text| !text.is_empty()) {
         Some(chosen) => format!("{FILTER},{chosen}"),

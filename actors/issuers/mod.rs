@@ -26,26 +26,26 @@ pub use self::sign_in::{SignInError, SignInGrant, SignInProvider, SignInTokens};
 use crate::supervision::{Actor, ActorError, SelfRef};
 
 type Claims = Map<String, Value>;
-/// The claims of a token, and the entries of the cluster file that accept its signature and audience, in order.
+/// A verified JWT's claims, and the indexes of the `[[issuers]]` entries that accept its signature and audience, in order.
 type VerifiedToken = Arc<(Claims, Vec<usize>)>;
 
-/// One `[[issuers]]` entry. Several may name the same issuer.
+/// One `[[issuers]]` entry of the cluster file, with its loaded keys. Several entries may name the same JWT issuer.
 #[derive(Debug)]
 struct IssuerEntry {
     issuer: JwtIssuer,
-    /// The keys as last read; `None` until they have been read once.
+    /// The issuer's public signing keys, or `None` until they are first loaded.
     keys: watch::Sender<Option<JwkSet>>,
     /// The issuer's sign-in endpoints, and the HTTP client that fetched them.
     endpoints: watch::Sender<Option<(Endpoints, reqwest::Client)>>,
 }
 
-/// The trusted issuers. Cheap to clone.
+/// The trusted JWT issuers and their signing keys. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Issuers {
     known: Arc<[IssuerEntry]>,
-    /// Incremented to request a reload when a key is missing.
+    /// Incremented to request a reload of the issuers' keys when a token is signed with an unknown key.
     missing: Arc<watch::Sender<u64>>,
-    /// A cache of verified tokens. Verifying a token takes as long as ten requests.
+    /// A cache of verified JWTs. Verifying a signature takes as long as handling ten requests.
     verified_token: Arc<Mutex<BTreeMap<TokenHash, VerifiedToken>>>,
     /// Limits the number of sign-ins that wait for an issuer.
     sign_ins: Arc<Semaphore>,
@@ -82,7 +82,7 @@ impl IssuerEntry {
         validation.set_issuer(&[&self.issuer.issuer]);
         validation.set_audience(&[&self.issuer.audience]);
         validation.set_required_spec_claims(&["exp", "iss", "aud"]);
-        // Expiry is checked against the node's clock, which may differ from the system clock.
+        // Token expiry is checked later against the node's clock, which may differ from the system clock.
         validation.validate_exp = false;
         let keys = keys.as_ref().ok_or_else(|| AccessError::KeysNotFetched { issuer: self.issuer.issuer.clone() })?;
         let mut error = AccessError::UnknownSigningKey { issuer: self.issuer.issuer.clone() };
@@ -98,7 +98,7 @@ impl IssuerEntry {
 }
 
 impl Issuers {
-    /// Creates the issuers of a cluster file, with no keys loaded yet.
+    /// Creates the set of trusted JWT issuers from the cluster file, with no keys loaded yet.
     pub fn new(issuers: &[JwtIssuer]) -> Self {
         let known = |issuer: &JwtIssuer| IssuerEntry {
             issuer: issuer.clone(),
@@ -123,10 +123,11 @@ impl Issuers {
         !self.is_empty() && token.split('.').count() == 3
     }
 
-    /// Authenticates a signed token. `hash` is the token's hash and `now` is in nanoseconds since the Unix epoch.
+    /// Authenticates a JWT. `hash` is the token's hash and `now` is in nanoseconds since the Unix epoch.
     ///
     /// # Errors
-    /// Returns `KeysNotFetched` or `UnknownSigningKey` if the key may become available shortly, and `Claims` if the token is invalid.
+    /// Returns `KeysNotFetched` or `UnknownSigningKey` if the signing key may become available shortly, and `InvalidJwt` if the token is
+    /// invalid.
     pub fn identify(&self, token: &str, hash: TokenHash, now: i64) -> Result<Principal, AccessError> {
         let verified_token = self.verified_token.lock().unwrap_or_else(PoisonError::into_inner).get(&hash).cloned();
         let verified_token = match verified_token {
@@ -147,7 +148,7 @@ impl Issuers {
     }
 
     fn verify(&self, token: &str) -> Result<VerifiedToken, AccessError> {
-        // These claims only select the entries until one of the entries has verified the signature.
+        // The claims are not verified yet, so they are used only to choose which issuer entries to verify the token with.
         let claims: Claims = insecure_decode_claims(token).map_err(refused)?;
         let issuer = claims.get("iss").and_then(Value::as_str).unwrap_or_default();
         let audiences =
@@ -165,7 +166,7 @@ impl Issuers {
             }
             match verified {
                 Ok(()) => entries.push(at),
-                // The first matching entry wins, and this one might match once its keys are loaded.
+                // The first issuer entry that accepts the token decides its roles, and this one might accept it once its keys are loaded.
                 Err(unread @ AccessError::KeysNotFetched { .. }) if entries.is_empty() => return Err(unread),
                 Err(why) => error = why,
             }
@@ -197,9 +198,9 @@ impl Issuers {
 
 #[derive(Debug)]
 pub enum IssuersMessage {
-    /// Reloads all keys.
+    /// Reloads the signing keys of all issuers.
     Reload,
-    /// A token had an unknown key.
+    /// A JWT was signed with a key that is not loaded.
     KeyMissing,
 }
 

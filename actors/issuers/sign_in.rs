@@ -1,6 +1,6 @@
 //! The node's side of OpenID Connect sign-in: the authorization code flow with PKCE, and refresh tokens.
 //!
-//! The web UI holds the state and the verifier. The resulting ID token is validated on each request, like any signed token.
+//! The web UI holds the OAuth `state` and the PKCE code verifier. The resulting ID token is validated on each request, like any JWT.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -23,7 +23,7 @@ pub struct SignInProvider {
     issuer: String,
     client_id: String,
     scope: String,
-    /// `None` until the discovery document has been fetched.
+    /// The URL of the issuer's sign-in page, or `None` until its discovery document has been fetched.
     authorization_endpoint: Option<String>,
 }
 
@@ -42,7 +42,7 @@ enum GrantKind {
     RefreshToken { refresh_token: String },
 }
 
-/// The tokens returned to the web UI in exchange for a grant.
+/// The tokens returned to the web UI in exchange for an authorization code or refresh token.
 #[derive(Deserialize, Serialize)]
 pub struct SignInTokens {
     id_token: String,
@@ -97,7 +97,8 @@ impl GrantKind {
 }
 
 impl Issuers {
-    /// Returns the entries that allow sign-in, at most one per issuer, because the web UI identifies an entry only by its issuer.
+    /// Returns the `[[issuers]]` entries that allow sign-in, at most one per issuer, because the web UI identifies an entry only by its
+    /// issuer.
     fn sign_in_entries(&self) -> impl Iterator<Item = &IssuerEntry> {
         let mut seen = BTreeSet::new();
         self.known.iter().filter(move |known| known.issuer.sign_in && seen.insert(&known.issuer.issuer))
@@ -120,7 +121,7 @@ impl Issuers {
         self.sign_in_entries().map(provider).collect()
     }
 
-    /// Exchanges a grant for tokens at the issuer.
+    /// Exchanges an authorization code or refresh token for an ID token at the issuer.
     pub async fn redeem(&self, SignInGrant { issuer, proof }: SignInGrant) -> Result<SignInTokens, SignInError> {
         let known = self.sign_in_entries().find(|known| known.issuer.issuer == issuer).ok_or(SignInError::Unknown)?;
         let _permit = self.sign_ins.try_acquire().map_err(|_| SignInError::Busy)?;
@@ -133,7 +134,7 @@ impl Issuers {
             .body(proof.form(&known.issuer.audience));
         if let Some(file) = &known.issuer.client_secret_file {
             let secret = fs::read_to_string(file).map_err(SignInError::Secret)?;
-            // RFC 6749, 2.3.1: both values are form-encoded first.
+            // RFC 6749, 2.3.1: the client id and secret are form-encoded before they are used for Basic authentication.
             let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
             request = request.basic_auth(encoded(&known.issuer.audience), Some(encoded(secret.trim())));
         }

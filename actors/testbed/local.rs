@@ -74,7 +74,7 @@ pub struct LocalClusterSpec {
 }
 
 impl LocalClusterSpec {
-    /// Returns three nodes with the default number of shards, as in `cluster-config/three`.
+    /// Returns the specification of a three-node cluster with the default number of shards, as in `cluster-config/three`.
     pub fn three(executable: PathBuf, dir: PathBuf) -> Self {
         let (settings, cluster_settings) = (String::new(), String::new());
         Self { executable, dir, nodes: 3, shards: 16, settings, cluster_settings, secure: false }
@@ -190,7 +190,7 @@ pub struct LocalNode {
     pub wrapper: Vec<OsString>,
     pub executable: PathBuf,
     arguments: Vec<OsString>,
-    /// The file that receives its stdout and stderr.
+    /// The file that receives the node's stdout and stderr.
     pub log_file: PathBuf,
     child: Option<Child>,
 }
@@ -290,7 +290,7 @@ impl LocalNode {
     /// Returns the CPU time that the running process has used.
     pub fn cpu(&self) -> Result<Duration, LocalClusterError> {
         let stat = self.proc("stat")?;
-        // The command name is in parentheses and may contain any character, so the fields start after the last one.
+        // In `/proc/PID/stat`, the command name is in parentheses and may contain any character, so the fields start after the last `)`.
         let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or("").split_whitespace().collect();
         let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
         Ok(Duration::from_millis((ticks(11) + ticks(12)) * 1_000 / CLOCK_TICKS))
@@ -312,12 +312,12 @@ impl LocalNode {
         fs::read_to_string(&path).map_err(io_error(format!("reading {path}")))
     }
 
-    /// Returns the disk space allocated to its data directory.
+    /// Returns the disk space allocated to the node's data directory.
     pub fn disk_bytes(&self) -> u64 {
         disk_bytes(&self.data)
     }
 
-    /// Returns the end of its server log.
+    /// Returns the end of the node's server log.
     pub fn log_tail(&self) -> String {
         let read = || -> io::Result<String> {
             let mut file = File::open(&self.log_file)?;
@@ -352,7 +352,7 @@ pub fn disk_bytes(dir: &Path) -> u64 {
 /// The nodes of a local cluster. Dropping it kills them.
 #[derive(Debug)]
 pub struct LocalCluster {
-    /// Ordered by node id, starting at 1.
+    /// The nodes, ordered by id, starting at 1.
     pub nodes: Vec<LocalNode>,
     spec: LocalClusterSpec,
     ports: Vec<NodePorts>,
@@ -391,7 +391,7 @@ impl LocalCluster {
         Ok(id)
     }
 
-    /// Rewrites the original nodes' files with new settings, which take effect when a node restarts.
+    /// Rewrites the configuration files of the cluster's initial nodes. The new settings take effect when a node restarts.
     pub fn set_settings(&mut self, settings: &str) -> Result<(), LocalClusterError> {
         settings.clone_into(&mut self.spec.settings);
         (1..=self.spec.nodes)

@@ -30,7 +30,7 @@ pub enum ObserveError {
 #[derive(Clone, Debug, Deserialize)]
 pub struct ReplicaView {
     pub node: u64,
-    /// `leader`, `follower`, `learner`, `down`.
+    /// The replica's role: `leader`, `follower`, `learner` or `down`.
     #[serde(default)]
     pub role: String,
 }
@@ -45,12 +45,12 @@ pub struct ShardView {
     pub leader: Option<u64>,
     #[serde(default)]
     pub leader_url: Option<String>,
-    /// The next offset of the replica on the responding node.
+    /// The offset that the shard's next record will get, according to the responding node.
     #[serde(default)]
     pub next_offset: u64,
 }
 
-/// A record that was read by offset. It borrows from its page.
+/// A record that was read from a shard by offset. It borrows from the response body.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct RecordView<'a> {
     pub offset: u64,

@@ -8,7 +8,7 @@ use rustls::{AlertDescription, CertificateError, Error};
 /// An error from loading the TLS configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    #[error("{file}: {source}")]
+    #[error("cannot read {file}: {source}")]
     Read { file: String, source: io::Error },
     /// The file lacks the expected PEM section.
     #[error("{file}: found no {what} in PEM format (`-----BEGIN ...-----`)")]
@@ -24,7 +24,7 @@ pub enum TlsError {
     #[error("cannot use certificate {certificate} with key {key}: {source}")]
     KeyMismatch { certificate: String, key: String, source: Error },
     /// The file cannot be used as a CA.
-    #[error("{file}: {why}")]
+    #[error("cannot use {file} as a CA certificate: {why}")]
     InvalidCa { file: String, why: String },
     /// The cluster name is not valid in a DNS name.
     #[error("`{name}` is not a valid certificate name: use only letters, digits and `-` in the cluster name")]
@@ -38,7 +38,7 @@ pub enum TlsError {
 }
 
 impl TlsError {
-    /// Retrying cannot succeed until the files are fixed.
+    /// Returns a non-retryable error class, because loading cannot succeed until the TLS files are fixed.
     pub fn class(&self) -> ErrorClass {
         ErrorClass::Refuse
     }

@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::revoked::{RevocationList, RevocationVerifier};
 use super::{CertificateExpiry, TlsError, TrustSummary, provider, x509};
 
-/// About four times the size of a system CA bundle.
+/// The maximum size of a PEM file: about four times the size of a system CA bundle.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 fn read(file: &str) -> Result<Vec<u8>, TlsError> {
@@ -31,7 +31,7 @@ fn read(file: &str) -> Result<Vec<u8>, TlsError> {
     Ok(bytes)
 }
 
-/// Hashes the contents of all files. Called before parsing them, so a change in between is detected by the next check.
+/// Hashes the certificate, key and CA files. Called before parsing them, so a change in between is detected by the next check.
 pub(super) fn hash(settings: &TlsSettings) -> Result<u64, TlsError> {
     let (certificate, key) = settings.client_facing_certificate();
     let files = [&settings.authority, &settings.certificate, &settings.key, certificate, key];

@@ -20,7 +20,7 @@ impl MetricSet for TlsMetrics {
 }
 
 impl TlsMetrics {
-    /// Records the earliest expiry, in seconds since the Unix epoch.
+    /// Records the earliest expiry of the node's certificates, in seconds since the Unix epoch.
     pub fn certificate_expires(&self, at: i64) {
         self.expires.set(at);
     }

@@ -67,7 +67,7 @@ struct LoadedTlsConfig {
     /// Verifies peers on outgoing connections.
     server_verifier: Arc<dyn ServerCertVerifier>,
     trusted: TrustSummary,
-    /// A hash of the contents of all files.
+    /// A hash of the certificate, key and CA files, used to detect changes.
     hash: u64,
     expiries: Vec<CertificateExpiry>,
 }
@@ -177,8 +177,8 @@ impl Tls {
         Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Reloads the files. Returns `None` if they are unchanged. Otherwise closes the connections that are no longer trusted and returns
-    /// their number.
+    /// Reloads the certificate, key and CA files. Returns `None` if they are unchanged. Otherwise closes the connections that are no longer
+    /// trusted and returns their number.
     ///
     /// # Errors
     /// Fails if a file is unreadable or invalid. The previous configuration stays in use.
@@ -243,7 +243,7 @@ impl Tls {
         Ok(self.register_session(TlsSession::new(stream.into(), Some(name)), &material))
     }
 
-    /// Registers a session whose handshake was verified with `used`, so that later reloads apply to it.
+    /// Registers a TLS connection, so that it is closed if a later reload revokes its peer. `used` is the configuration of its handshake.
     fn register_session<S>(&self, session: TlsSession<S>, used: &Arc<LoadedTlsConfig>) -> TlsSession<S> {
         if let Some(peer) = &session.peer {
             self.peers.add(peer);

@@ -25,13 +25,13 @@ pub(super) struct PeerCertificates {
     /// from peers whose certificates have since expired.
     since: UnixTime,
     refused: OnceLock<Error>,
-    /// Reads and writes may wait in different tasks.
+    /// Wakes a blocked read if the peer is no longer trusted. Writes have their own waker, because they may wait in another task.
     reader: AtomicWaker,
     writer: AtomicWaker,
 }
 
 impl PeerCertificates {
-    /// Re-verifies the chain and closes the connection if it is no longer trusted. Returns true if this call closed it.
+    /// Re-verifies the peer's certificate chain and closes the connection if it is no longer trusted. Returns true if this call closed it.
     pub(super) fn reverify(&self, material: &LoadedTlsConfig) -> bool {
         let Some((end, intermediates)) = self.chain.split_first() else { return false };
         let verified = match &self.dialled {
@@ -73,7 +73,7 @@ impl PeerRegistry {
         peers.push(Arc::downgrade(peer));
     }
 
-    /// Closes the connections that `material` no longer trusts, and returns their number.
+    /// Closes the connections whose peers the reloaded TLS configuration no longer trusts, and returns their number.
     pub(super) fn reverify(&self, material: &LoadedTlsConfig) -> usize {
         let open: Vec<Arc<PeerCertificates>> = self.locked().iter().filter_map(Weak::upgrade).collect();
         open.iter().filter(|peer| peer.reverify(material)).count()

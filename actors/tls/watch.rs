@@ -19,7 +19,7 @@ const DAY: i64 = 86_400;
 /// A message to the certificate watcher.
 #[derive(Debug)]
 pub enum CertificatesMessage {
-    /// Checks the files for changes.
+    /// Checks the certificate files for changes.
     Check,
     /// The result of [`Tls::reload`].
     Reloaded(Result<Option<usize>, TlsError>),
@@ -34,14 +34,14 @@ pub struct CertificatesArguments {
     /// The configuration to reload.
     pub tls: Tls,
     pub env: Env,
-    /// Receives the earliest expiry time.
+    /// The metrics that report when the first certificate expires.
     pub metrics: Arc<TlsMetrics>,
 }
 
 #[derive(Debug)]
 pub struct CertificatesState {
     arguments: CertificatesArguments,
-    /// Whether a reload is running on a worker thread.
+    /// Whether the certificate files are being reloaded on a worker thread.
     reading: bool,
     /// The last reload error, kept to avoid logging it repeatedly.
     last_error: Option<String>,

@@ -100,7 +100,8 @@ fn paint(state: ActorState) -> &'static str {
     }
 }
 
-/// Appends the rows of an actor and its descendants. `before` holds the prefix for the actor's own row and for the rows below it.
+/// Appends the table rows of an actor and its descendants. `before` holds the tree-drawing prefixes for the actor's own row and for the
+/// rows below it.
 fn collect(actor: &ActorReport, detail: TreeDetail, before: [&str; 2], rows: &mut Vec<Row>) {
     let [first, rest] = before;
     let folds = |actor: &ActorReport| detail == TreeDetail::Folded && is_healthy(actor);

@@ -58,7 +58,7 @@ pub(crate) fn describe_move(MoveReport { id, shard, from, to, why, stage, .. }: 
     format!("move {id} of {shard}{}{} ({why}): {stage}", position("from", from), position("to", to))
 }
 
-/// The result of one poll, with a message for the user.
+/// The result of one check while waiting for a cluster change to finish, with a message for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PollStatus {
     Done(String),

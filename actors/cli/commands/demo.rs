@@ -35,11 +35,11 @@ use super::{human_bytes, token};
 
 /// Timeout for a node to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for one attempt. A node responds with 504 before it expires.
+/// Timeout for one HTTP request. Longer than a node's own timeout, so that the node's 504 arrives first.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a request is retried. Longer than any election.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time allowed for responses already in transit when a node is frozen.
+/// How long to wait after pausing a node with SIGSTOP, so that responses it has already sent can arrive.
 const IN_TRANSIT: Duration = Duration::from_millis(20);
 /// Timeout for finding a shard with requests in flight. At full speed this takes milliseconds.
 const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -101,7 +101,7 @@ pub(crate) struct Args {
     dir: Option<PathBuf>,
 }
 
-/// Details of the node kill, for the summary.
+/// The node that the demo killed and what it was doing, for the final summary.
 struct NodeKill {
     node: u64,
     shard: u32,

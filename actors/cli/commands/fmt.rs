@@ -41,7 +41,7 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
     }
     if queries.is_empty() {
         let mut text = String::new();
-        io::stdin().read_to_string(&mut text).context("standard input")?;
+        io::stdin().read_to_string(&mut text).context("cannot read standard input")?;
         queries.push(text);
     }
     let mut code = ExitCode::SUCCESS;
@@ -66,7 +66,7 @@ fn format_json_lines() -> Result<ExitCode> {
     let mut code = ExitCode::SUCCESS;
     let mut out = io::stdout().lock();
     for (number, line) in io::stdin().lock().lines().enumerate() {
-        let line = line.context("standard input")?;
+        let line = line.context("cannot read standard input")?;
         let query: String =
             serde_json::from_str(&line).with_context(|| format!("line {}: not a JSON string", number + 1))?;
         let answer = match format_query(&query) {

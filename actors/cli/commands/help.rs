@@ -1,4 +1,4 @@
-//! Reflows the text below a command's arguments to the terminal width. `clap` would wrap each source line separately.
+//! Reflows the examples and notes at the end of `--help` to the terminal width. `clap` would wrap each source line separately.
 
 use std::io;
 
@@ -6,7 +6,7 @@ use clap::Command;
 
 use super::width::display_width;
 
-/// The default width, used if the terminal width is unknown, and the maximum width.
+/// The help text width to use if the terminal width is unknown, and the maximum width.
 const WIDTHS: (usize, usize) = (100, 120);
 /// Minimum spacing between an example and its description.
 const GAP: &str = "  ";
@@ -54,7 +54,7 @@ fn reflow(text: &str, width: usize) -> String {
     lines.join("\n")
 }
 
-/// Lays out one example and its description.
+/// Lays out one example line of the help text. Moves its description to the next line if it does not fit.
 fn example(line: &str, width: usize) -> Vec<String> {
     if display_width(line) <= width {
         return vec![line.to_owned()];

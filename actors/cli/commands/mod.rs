@@ -89,12 +89,12 @@ impl NodesArgs {
         Self { nodes, credentials }
     }
 
-    /// Returns the same credentials with other nodes.
+    /// Returns a copy of these arguments with different node URLs.
     pub(crate) fn with_nodes(&self, nodes: Vec<String>) -> Self {
         Self { nodes, credentials: self.credentials.clone() }
     }
 
-    /// Returns the same nodes with modified credentials.
+    /// Returns a copy of these arguments with `change` applied to the credentials.
     fn map_credentials(&self, change: impl FnOnce(CredentialsArgs) -> CredentialsArgs) -> Self {
         Self { nodes: self.nodes.clone(), credentials: change(self.credentials.clone()) }
     }

@@ -200,7 +200,7 @@ impl JoinArgs {
         NodesArgs::new(vec![self.node.clone()], self.credentials.clone())
     }
 
-    /// Returns the existing members. Excludes the new node, which MILLPOND_URL may also list.
+    /// Returns the URLs of the cluster's existing members. Excludes the joining node, which MILLPOND_URL may also list.
     fn cluster(&self) -> NodesArgs {
         let others: Vec<String> = self.to.iter().filter(|url| **url != self.node).cloned().collect();
         self.new_node().with_nodes(if others.is_empty() { self.to.clone() } else { others })
@@ -213,7 +213,7 @@ impl JoinArgs {
             answer.with_context(|| format!("cannot get the identity of {}; check that it is running", self.node))?;
         match serde_json::from_slice(&answer) {
             Ok(membership) => Ok(membership),
-            // Older versions respond with plain `ok`.
+            // Older nodes respond to `/livez` with plain `ok` instead of JSON.
             Err(_) => Ok(self.report().await?.membership()),
         }
     }

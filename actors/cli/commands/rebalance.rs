@@ -46,7 +46,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let message = wait(None, async || {
         let proposed: Vec<ProposedMoveReport> = fetch_json(&args.nodes, "/api/v1/rebalance").await?;
         let under_way = cluster(&args.nodes).await?.moves.len();
-        // The plan can be briefly empty between two moves, because it is based on slightly stale reports.
+        // The list of planned moves can be briefly empty between two moves, because it is based on slightly stale node reports.
         idle_polls = if proposed.is_empty() && under_way == 0 { idle_polls + 1 } else { 0 };
         if idle_polls > IDLE_POLLS {
             return Ok(PollStatus::Done("no moves remaining".to_owned()));
@@ -61,7 +61,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Number of consecutive idle polls, half a second apart, after which rebalancing counts as finished.
+/// Rebalancing counts as finished after this many consecutive polls, half a second apart, with no planned or running move.
 const IDLE_POLLS: u32 = 6;
 
 fn lines(proposed: &[ProposedMoveReport]) -> Vec<String> {

@@ -14,7 +14,7 @@ use millpond_client::http::Client;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
-/// A snapshot of the cluster's replication state.
+/// The cluster's replica moves, under-replicated shards and leader counts at one point in time.
 #[derive(Clone, Debug)]
 pub(crate) struct ReplicationSnapshot {
     /// The moves in progress, according to the first node.
@@ -28,16 +28,16 @@ pub(crate) struct ReplicationSnapshot {
 /// The timing of a recovery to full replication.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReplicationRecovery {
-    /// When the first move was seen.
+    /// When the first replica move was observed.
     pub(crate) began: Instant,
     /// When the cluster was fully replicated with no moves left.
     pub(crate) ended: Instant,
-    /// Number of moves seen.
+    /// The number of replica moves observed during the recovery.
     pub(crate) moves: usize,
 }
 
 impl ReplicationSnapshot {
-    /// Queries the given live nodes. Fails if any of them does not return a valid response.
+    /// Fetches the replication state from the given running nodes. Fails if any of them does not return a valid response.
     pub(crate) async fn fetch(client: &Client, urls: &[String], shards: u32, copies: usize) -> Result<Self> {
         let (mut reports, mut leads, mut moves) = (Vec::<ReplicaStatus>::new(), BTreeMap::new(), None);
         for url in urls {
@@ -59,7 +59,7 @@ impl ReplicationSnapshot {
         self.moves.is_empty() && self.under_replicated == 0
     }
 
-    /// Summarizes the state in one line.
+    /// Summarizes the under-replicated shards and the replica moves in one line.
     pub(crate) fn summary(&self) -> String {
         let shown = self.moves.iter().map(|MoveReport { shard, to, stage, .. }| {
             let to = to.map_or_else(|| "no node".to_owned(), |to: NodeId| format!("node {to}"));

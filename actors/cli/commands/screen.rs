@@ -13,7 +13,7 @@ const DEFAULT_SIZE: (usize, usize) = (80, 24);
 /// Shell exit codes for a command that is not executable or not found.
 const COMMAND_NOT_RUN_CODES: [i32; 2] = [126, 127];
 
-/// The properties of standard output.
+/// The terminal capabilities of standard output: colour, Unicode and size.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Screen {
     pub(crate) paint: TextStyle,
@@ -51,7 +51,7 @@ impl Screen {
         self.width().or_else(from_env).unwrap_or(DEFAULT_SIZE.0)
     }
 
-    /// Reports an empty result if both standard output and standard error are terminals.
+    /// Prints "nothing found" if both standard output and standard error are terminals.
     pub(crate) fn report_empty_result(&self) {
         if self.size.is_some() && io::stderr().is_terminal() {
             eprintln!("nothing found");

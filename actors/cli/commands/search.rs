@@ -11,9 +11,9 @@ use hyper::{Method, StatusCode};
 use super::width::display_width;
 use super::{NodesArgs, describe_no_response, format_error_chain, no_response_error, url_query};
 
-/// Longer than the node's own query timeout.
+/// The HTTP timeout for a query. Longer than the node's own query timeout.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(65);
-/// The exit codes that grep uses.
+/// The exit codes for `--fail-empty`, which match grep's.
 const NOTHING_FOUND: u8 = 1;
 const FAILED: u8 = 2;
 

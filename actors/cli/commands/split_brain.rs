@@ -16,10 +16,10 @@ use serde_json::json;
 use super::admin::cluster;
 use super::{NodesArgs, TextStyle, fetch_json};
 
-/// Number of polls before a disagreement is reported, and the interval between them.
+/// How many times the nodes are polled before a disagreement about a leader is reported, and the interval between polls.
 const POLLS: (usize, Duration) = (3, Duration::from_secs(2));
 
-/// A problem found by the check.
+/// A problem found by the split-brain check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 struct SplitBrainFinding {
     /// The Raft group, or `None` if the problem concerns a node.

@@ -26,10 +26,10 @@ const TAG: &str = " demo_seq=";
 const STREAMS: usize = 64;
 /// Maximum number of altered records to describe.
 const ALTERED_SHOWN_MAX: usize = 5;
-/// Longest line to send, leaving space for the tag within the line size limit.
+/// The longest input line to send. Leaves space within the line size limit for the appended sequence number.
 const LINE_BYTES_MAX: usize = millpond::limits::LINE_BYTES_MAX - 64;
 
-/// A stream with its labels, the lines that it repeats, and its shard.
+/// A generated stream: its labels, the input lines that it cycles through, and its shard.
 #[derive(Debug)]
 struct Stream {
     labels: Vec<(String, String)>,
@@ -39,7 +39,8 @@ struct Stream {
     shard: u32,
 }
 
-/// A ledger entry: records `base..base + count`, taken from a stream starting at its line `cursor`.
+/// A push request that was sent. It holds the records with sequence numbers `base..base + count`, taken from a stream starting at its line
+/// `cursor`.
 #[derive(Clone, Copy, Debug)]
 struct Request {
     base: u64,
@@ -50,13 +51,13 @@ struct Request {
     acknowledged: bool,
 }
 
-/// The state of all requests so far.
+/// A record of every push request that the load generator has sent, and which were acknowledged.
 #[derive(Debug, Default)]
 struct Ledger {
-    /// Sorted by `base`.
+    /// All requests sent, sorted by their first sequence number.
     requests: Vec<Request>,
     next: u64,
-    /// Requests in flight, as a map from `base` to shard.
+    /// Maps the first sequence number of each request in flight to its shard.
     in_flight: BTreeMap<u64, u32>,
     /// Acknowledgements per shard, in time order.
     acknowledged: BTreeMap<u32, Vec<Acknowledgement>>,
@@ -113,7 +114,7 @@ impl LoadProfile {
     }
 }
 
-/// Totals of a run.
+/// The totals of what the load generator has sent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TrafficTotals {
     /// Records sent at least once.
@@ -127,7 +128,7 @@ pub(crate) struct TrafficTotals {
     pub(crate) line_bytes: u64,
 }
 
-/// The result of reading the records back.
+/// The result of reading all records back from the cluster and comparing them with what was sent.
 #[derive(Debug, Default)]
 pub(crate) struct ReadBackResult {
     /// Acknowledged records that were found.

@@ -23,13 +23,13 @@ use super::BenchReport;
 use super::clock::BenchClock;
 use super::data_set::{ByteCounter, LineCompressor};
 
-/// Target time to open a block, in microseconds, including checksums and streams.
+/// Target time to open a block, in microseconds, including verifying checksums and reading its list of streams.
 const OPEN_MICROS_MAX: f64 = 20.0;
 /// Target decode speed on one core, in uncompressed MB/s.
 const DECODE_RATE_MIN: f64 = 500.0;
 /// Target block size relative to `zstd -3`, for real logs.
 const SIZE_RATIO_MAX: f64 = 0.70;
-/// Number of columns listed by name. The rest are summed.
+/// The number of block columns whose sizes are reported individually. The rest are summed.
 const COLUMNS_SHOWN: usize = 12;
 /// Timestamp spacing for lines without a timestamp, in nanoseconds.
 const TIMESTAMP_STEP: i64 = 1_000_000;
@@ -55,7 +55,7 @@ impl BlockBytes for SegmentBlock {
     }
 }
 
-/// Totals over the inspected blocks.
+/// The sizes, counts and timings summed over all blocks that the benchmark has decoded.
 #[derive(Debug, Default)]
 struct BlockTotals {
     /// Stored and uncompressed bytes per column.
@@ -97,7 +97,8 @@ impl BlockTotals {
         Ok(())
     }
 
-    /// Reports the largest columns and the sum of the rest, each relative to `zstd` bytes.
+    /// Reports the sizes of the largest block columns and the sum of the rest. `zstd` is the baseline: the size of the same lines under
+    /// `zstd -3`.
     fn report_columns(&self, report: &mut BenchReport, zstd: f64) {
         let mut columns: Vec<(&str, u64)> = self.columns.iter().map(|(name, (stored, _))| (*name, *stored)).collect();
         columns.sort_by_key(|(_, stored)| std::cmp::Reverse(*stored));
@@ -124,7 +125,7 @@ impl BlockTotals {
     }
 }
 
-/// Inspects every segment in the data directory of a stopped node.
+/// Reports the column sizes and decoding speed of every segment in the data directory of a stopped node.
 pub(super) fn report(
     report: &mut BenchReport,
     data: &Path,

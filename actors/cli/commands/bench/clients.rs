@@ -26,7 +26,7 @@ use super::{BenchReport, quantile};
 const CLIENTS: u64 = 64;
 /// Number of concurrent pushes.
 const WRITERS: usize = 8;
-/// Duration of each of the three runs.
+/// The duration of each run: queries only, pushes only, and both together.
 const RUN: Duration = Duration::from_secs(15);
 /// How long a push is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -52,7 +52,7 @@ pub(super) struct MixedLoad<'a> {
     pub(super) client: &'a Client,
     pub(super) cluster: &'a LocalCluster,
     pub(super) requests: Arc<[CheckedQuery]>,
-    /// Sent repeatedly, each time with a new idempotency key.
+    /// The push bodies that the writers send repeatedly, each time with a new idempotency key.
     pub(super) pushes: Arc<[EncodedPush]>,
 }
 
@@ -67,7 +67,7 @@ struct ClientResults {
 }
 
 impl MixedLoad<'_> {
-    /// Performs the three runs and reports them.
+    /// Measures queries only, pushes only, and both together, and adds the results to the report.
     pub(super) async fn measure(&self, report: &mut BenchReport, clock: BenchClock) -> Result<()> {
         clock.phase("running each query once")?;
         for request in &*self.requests {
@@ -97,7 +97,7 @@ impl MixedLoad<'_> {
         Ok(())
     }
 
-    /// Runs all clients. The same seed picks the same queries.
+    /// Runs the concurrent query clients for one run. The same seed picks the same queries.
     async fn run_clients(&self, seed: u64) -> Result<ClientResults> {
         let (until, mut tasks) = (Instant::now() + RUN, JoinSet::new());
         for at in 0..CLIENTS {
@@ -155,7 +155,7 @@ impl MixedLoad<'_> {
 }
 
 impl ClientResults {
-    /// Reports the latencies and returns the p99. If `alone` is given, checks the p99 against it.
+    /// Reports the query latencies and returns the p99. `alone` is the p99 without ingest, which sets the target.
     fn report(&self, report: &mut BenchReport, run: &str, alone: Option<Duration>) -> Duration {
         let (p50, p99) = (quantile(&self.latencies, 0.5), quantile(&self.latencies, 0.99));
         report.figure(&format!("{CLIENTS} query clients {run}: correct responses"), self.latencies.len() as f64, "");

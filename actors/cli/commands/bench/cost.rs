@@ -6,14 +6,15 @@ use anyhow::Result;
 
 use super::BenchReport;
 
-/// Maximum size of the sample to compress.
+/// The maximum amount of input text to compress for the zstd baseline.
 const SAMPLE_BYTES: usize = 32 << 20;
-/// How long the sample is compressed repeatedly.
+/// How long to keep compressing the sample text when measuring zstd's speed.
 const SAMPLE_FOR: Duration = Duration::from_secs(3);
-/// Targets for the total CPU time, as pairs of node count and multiple of the baseline.
+/// Ingest CPU time targets. Each pair is a cluster size and the allowed multiple of the CPU time of `zstd -3`.
 const COST_RATIO_MAX: [(u64, f64); 2] = [(1, 5.0), (3, 9.0)];
 
-/// The zstd baseline. Measured before and after the load, because the speed of a shared host drifts.
+/// The CPU time that `zstd -3` takes for the benchmark's lines. Measured before and after ingest, because the speed of a shared host
+/// drifts.
 pub(super) struct ZstdBaseline {
     text: String,
     before: f64,
@@ -31,7 +32,7 @@ impl ZstdBaseline {
         Ok(Self { before: seconds_per_gb(&text)?, text })
     }
 
-    /// Reports `cost`, the CPU seconds per GB of all nodes, relative to the baseline.
+    /// Reports `cost`, the ingest CPU seconds per GB of all nodes, relative to `zstd -3`.
     pub(super) fn report(self, report: &mut BenchReport, nodes: u64, cost: f64) -> Result<()> {
         let after = seconds_per_gb(&self.text)?;
         report.figure("baseline: CPU time of zstd -3 on the same lines, before ingest", self.before, "s/GB");

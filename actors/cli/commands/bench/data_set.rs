@@ -9,23 +9,23 @@ use std::io::{self, Write};
 use anyhow::{Result, bail, ensure};
 use millpond_client::input::{Line, LineGenerator};
 
-/// The valid range of the `zstd -3` compression ratio.
+/// The `zstd -3` compression ratios that are typical of production logs. The generated data set must be in this range.
 const RATIO: (f64, f64) = (6.5, 7.2);
-/// Number of services. `HOSTS` gives the host count of the first eight and of the rest.
+/// The number of services in the data set. `HOSTS` is the number of hosts per service, for the first eight services and for the rest.
 const SERVICES: usize = 20;
 const HOSTS: (usize, usize) = (11, 12);
 /// The time span of the data set, in nanoseconds.
 pub(super) const SPAN: i64 = 24 * 3_600_000_000_000;
-/// Number of lines compressed in each calibration step.
+/// The number of generated lines to compress when estimating the data set's compression ratio.
 const SAMPLE_LINES: usize = 250_000;
-/// Number of bisection steps for finding the share of randomized runs.
+/// The number of binary search steps for finding how many numbers to randomize to reach the target compression ratio.
 const STEPS: usize = 9;
-/// Minimum length at which a hexadecimal run counts as an ID.
+/// The minimum length at which a string of hexadecimal digits counts as an ID.
 const HEX_LEN_MIN: usize = 8;
-/// The denominator of the share of randomized runs.
+/// The denominator of the probability that a number in a template line is replaced by random digits.
 const SHARE_DENOMINATOR: u64 = 1 << 16;
 
-/// An input line and the digit runs in it that can be randomized.
+/// An input line, and the positions of the numbers and IDs in it that can be replaced by random digits.
 struct Template {
     text: String,
     runs: Vec<(usize, usize, bool)>,
@@ -43,7 +43,7 @@ struct Service {
 #[derive(Clone, Debug, Default)]
 pub(super) struct DataSetRow {
     pub(super) timestamp: i64,
-    /// Index of the service in [`DataSet::services`].
+    /// The index of this record's service in [`DataSet::services`].
     pub(super) service: usize,
     pub(super) host: String,
     pub(super) level: String,
@@ -54,16 +54,17 @@ pub(super) struct DataSetRow {
 /// A deterministic data set generator. The same seed, input and row count give the same lines.
 pub(super) struct DataSet {
     services: Vec<Service>,
-    /// The share of runs to randomize, out of [`SHARE_DENOMINATOR`].
+    /// The probability that a number in a template line is replaced by random digits, out of [`SHARE_DENOMINATOR`].
     randomized_share: u64,
     rows: usize,
     start: i64,
 }
 
 impl DataSet {
-    /// Builds templates from the lines and calibrates the share of randomized runs. The rows end at `end`.
+    /// Builds line templates from the input, and tunes how many of their numbers are randomized so that the result compresses like
+    /// production logs. `end` is the latest timestamp.
     ///
-    /// Fails if the input has no access log lines or no share gives a valid compression ratio.
+    /// Fails if the input has no access log lines or no setting gives a realistic compression ratio.
     pub(super) fn new(lines: &[Line], rows: usize, end: i64) -> Result<Self> {
         let services = services(lines)?;
         let mut set = Self { services, randomized_share: 0, rows, start: end - SPAN };
@@ -105,7 +106,7 @@ impl DataSet {
         let gap = (SPAN / i64::try_from(self.rows).unwrap_or(i64::MAX)).max(1).cast_unsigned();
         let mut timestamp = self.start;
         (0..self.rows).map(move |_| {
-            // The mean gap is the span divided by the row count. Clamp, so that no row is past the end.
+            // The mean gap between timestamps is the time span divided by the row count. Clamp, so that no row is past the end of the span.
             timestamp += (1 + random.next_u64() % (2 * gap - 1)).cast_signed();
             timestamp = timestamp.min(self.start + SPAN);
             self.row(&mut random, timestamp)
@@ -130,7 +131,7 @@ impl DataSet {
     }
 }
 
-/// Replaces a run with random digits. Never introduces a leading zero.
+/// Overwrites a number with random digits. Never introduces a leading zero.
 fn randomize(random: &mut LineGenerator, run: &mut [u8], hex: bool) {
     let characters: &[u8] = if hex { b"0123456789abcdef" } else { b"0123456789" };
     let mut bits = 0_u64;
@@ -144,7 +145,7 @@ fn randomize(random: &mut LineGenerator, run: &mut [u8], hex: bool) {
     }
 }
 
-/// Finds the runs of digits, and the hexadecimal runs long enough to be IDs. Skips the `status` value.
+/// Returns the positions of the decimal numbers and hexadecimal IDs in a line, except for the HTTP `status` code.
 fn runs(text: &str, status: Option<u16>) -> Vec<(usize, usize, bool)> {
     let (bytes, status) = (text.as_bytes(), status.map(|status| status.to_string()));
     let mut runs = Vec::new();

@@ -18,7 +18,7 @@ use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, READY_TIMEOUT, Scratc
 
 /// How long a request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Duration of the baseline load before each drain.
+/// How long write pauses are measured before each drain, as a baseline.
 const BASELINE_DURATION: Duration = Duration::from_secs(5);
 /// Timeout for a node to be drained, or to lead a shard again afterwards.
 const DONE_WITHIN: Duration = Duration::from_secs(120);

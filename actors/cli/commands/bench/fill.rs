@@ -19,7 +19,7 @@ use super::{BenchReport, CommonBenchArgs, READY_TIMEOUT, quantile};
 const NODE: u64 = 1;
 /// Bytes of lines per 100 bytes of WAL. Random base64 compresses to three quarters of its size.
 const LINES_PER_WAL_PERCENT: u64 = 134;
-/// Extra head capacity for the data written between two polls, so that no head is sealed for being full.
+/// Added to the head size limit to cover the data written between two polls, so that no head fills up and is sealed.
 const HEAD_SLACK_BYTES: u64 = 64 << 20;
 /// Node memory as a multiple of the head size. Heads get less than a fifth of the memory, so this avoids sealing under memory pressure.
 const MEMORY_PER_HEAD_BYTE: u64 = 8;

@@ -18,22 +18,22 @@ use super::super::traffic::{LoadProfile, Traffic};
 use super::settle::wait_until_settled;
 use super::{ATTEMPT_TIMEOUT, CommonBenchArgs, READY_TIMEOUT, ScratchDir};
 
-/// Characters per line. Each carries six random bits.
+/// Characters per generated line. Each is random base64 and carries six bits.
 const LINE_CHARACTERS: usize = 240;
-/// Total size of the lines. Far larger than a block, so that no block contains a line twice.
+/// The total size of the generated lines. Far larger than a block, so that no block contains a line twice.
 const TEXT_BYTES: usize = 48 << 20;
 /// How long a request is retried.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Filling fails if nothing is sealed for this long.
+/// Filling the cluster with data fails if no segment is sealed for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(120);
 /// File extension of segments.
 const SEGMENT_EXTENSION: &str = "blocks";
 
-/// The cluster and amount of data to set up.
+/// The size of a benchmark cluster, and how much data to fill it with.
 pub(super) struct FillSpec<'a> {
     pub(super) nodes: u64,
-    /// Bytes of sealed segments that node `on` must hold.
+    /// Bytes of segments to create on the node whose id is in `on`.
     pub(super) sealed: u64,
     pub(super) on: u64,
     /// Extra TOML for each node file.
@@ -48,7 +48,7 @@ pub(super) struct FilledCluster {
     pub(super) cluster: LocalCluster,
     pub(super) client: Client,
     pub(super) traffic: Traffic,
-    /// The segment files on the target node. `sealed` is their total size.
+    /// The segment files on the node that was filled. `sealed` is their total size.
     pub(super) files: Vec<PathBuf>,
     pub(super) sealed: u64,
     pub(super) scratch: ScratchDir,

@@ -29,7 +29,7 @@ use super::{
 
 /// Uncompressed bytes of lines per push.
 pub(super) const PUSH_BYTES: usize = 1 << 20;
-/// Bytes that the append baseline writes between syncs.
+/// Bytes between syncs in the baseline that appends request bodies to a plain file.
 const GROUP_BYTES: usize = 4 << 20;
 /// How long a push is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -64,7 +64,7 @@ pub(super) struct EncodedPush {
     pub(super) line_bytes: usize,
 }
 
-/// The measurements of one load run.
+/// The duration, bytes and latencies of sending a set of pushes.
 pub(super) struct LoadResult {
     pub(super) took: Duration,
     pub(super) line_bytes: u64,

@@ -25,7 +25,7 @@ struct JsonStyle {
     blank: &'static str,
 }
 
-/// The first variant is the baseline for the others.
+/// The JSON formatting variants to compare. The first is the baseline for the others.
 const JSON_STYLES: [JsonStyle; 3] = [
     JsonStyle { name: "with compact JSON", around: "", blank: "" },
     JsonStyle { name: "with escaped quotes", around: "\"", blank: "" },
@@ -33,7 +33,7 @@ const JSON_STYLES: [JsonStyle; 3] = [
 ];
 
 impl JsonStyle {
-    /// The stream has no `service` label, so the other queries do not match it.
+    /// Returns the labels of this JSON variant's stream. It has no `service` label, so the other benchmark queries do not match it.
     fn selector(self) -> String {
         format!("{{spelling=\"{}\"}}", self.name)
     }
@@ -56,7 +56,8 @@ impl JsonStyle {
     }
 }
 
-/// Sends the data set's JSON lines in each variant. After sealing, times a query that must count `failed` lines.
+/// Sends the data set's JSON lines in each formatting variant, waits until they are sealed, and times a query on each. `failed` is the
+/// expected count of lines with a status of 500 or more.
 pub(super) async fn measure(
     report: &mut BenchReport,
     cluster: &LocalCluster,

@@ -45,7 +45,7 @@ use report::BenchReport;
 
 /// Timeout for nodes to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for one attempt. A node responds with 504 before it expires.
+/// Timeout for one HTTP request. Longer than a node's own timeout, so that the node's 504 arrives first.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Number of lines to generate. Benchmarks repeat them as needed.
 const GENERATED_LINES: usize = 400_000;

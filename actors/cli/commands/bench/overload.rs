@@ -15,18 +15,18 @@ use super::requests::body;
 use super::wire::{RawHttpClient, Reply};
 use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, ScratchDir, quantile, start};
 
-/// Number of senders in the baseline run.
+/// The number of connections in the baseline run, which does not overload the node.
 const BASELINE_SENDERS: usize = 64;
-/// Target for the stored rate under overload, as a fraction of the baseline.
+/// Target for the rate of stored requests under overload, as a fraction of the rate without overload.
 const RATE_FRACTION_MIN: f64 = 0.8;
-/// Target p99 latency of a rejection, in milliseconds.
+/// Target p99 latency of a rejected push, in milliseconds.
 const REJECTION_MILLIS_MAX: f64 = 100.0;
 /// Target p95 latency of a cheap query, in milliseconds.
 const QUERY_MILLIS_MAX: f64 = 50.0;
 /// A cheap query: the last lines of one stream.
 const QUERY: &str = "/loki/api/v1/query_range?query=%7Bapp%3D%22login%22%2Chost%3D%22h7%22%7D&limit=10&since=60s";
 const QUERY_INTERVAL: Duration = Duration::from_millis(100);
-/// Time allowed after the load for latency to return to normal.
+/// How long to wait after the overload ends before measuring query latency again.
 const RECOVERED_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(ClapArgs, Debug)]
@@ -160,7 +160,7 @@ async fn run_overload(to: SocketAddr, connections: usize, records: usize, length
     Ok(all)
 }
 
-/// Runs the cheap query repeatedly until `end` and returns the latencies.
+/// Runs a small query repeatedly until `end` and returns the latencies.
 async fn query_until(to: SocketAddr, end: Instant) -> Result<Vec<Duration>> {
     let (mut query_client, mut took) = (RawHttpClient::connect(to).await?, Vec::new());
     while Instant::now() < end {
@@ -172,7 +172,7 @@ async fn query_until(to: SocketAddr, end: Instant) -> Result<Vec<Duration>> {
     Ok(took)
 }
 
-/// Runs the cheap query `times` times in sequence and returns the sorted latencies.
+/// Runs a small query `times` times in sequence and returns the sorted latencies.
 async fn query_latencies(of: SocketAddr, times: usize) -> Result<Vec<Duration>> {
     let (mut wire, mut took) = (RawHttpClient::connect(of).await?, Vec::with_capacity(times));
     for _ in 0..times {

@@ -1,4 +1,4 @@
-//! The queries of the query benchmark and their expected results, which come from the reference counts.
+//! The queries of the query benchmark and their expected results, which are counted directly from the generated lines.
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
@@ -13,23 +13,23 @@ const TOP: usize = 10;
 #[derive(Clone, Debug)]
 pub(super) enum ExpectedResult {
     Records(u64),
-    /// The sum of all sample values.
+    /// A metric result whose sample values add up to this number.
     Sum(u64),
-    /// The values of the top hosts, largest first.
+    /// A `topk` result with these values, largest first.
     Top(Vec<u64>),
 }
 
 pub(super) struct BenchQuery {
     pub(super) name: &'static str,
     pub(super) query: String,
-    /// Whether this is an instant query over the preceding span.
+    /// Whether this is an instant query rather than a range query.
     pub(super) instant: bool,
     pub(super) expected: ExpectedResult,
-    /// Target latency over the whole day in milliseconds, or `None` if the target is relative to a baseline.
+    /// Target latency in milliseconds for this query over 24 hours of data, or `None` if the target is relative to a plain text search.
     pub(super) at_most: Option<f64>,
 }
 
-/// Returns the ten queries over a range that ends at the end of the data set.
+/// Returns the ten benchmark queries for a time range, such as `24h`, that ends at the end of the data set.
 pub(super) fn bench_queries(plain: &ReferenceData, counted: &ReferenceCounts, range: &str) -> Vec<BenchQuery> {
     let all = r#"{service=~".+"}"#;
     let count = |query: &str| format!("sum(count_over_time({query} [{range}]))");

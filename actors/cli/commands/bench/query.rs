@@ -33,20 +33,20 @@ use super::{
     BenchReport, CommonBenchArgs, MEMORY_MAX_MB, READY_TIMEOUT, ScratchDir, amplification, json_styles, lines, start,
 };
 
-/// Longer than the node's own query timeout.
+/// The HTTP timeout for a query. Longer than the node's own query timeout.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(65);
 /// Number of concurrent pushes.
 const WRITERS: usize = 8;
 const SHARDS: u32 = 16;
 /// Maximum number of input lines to use as templates.
 const TEMPLATES_MAX: usize = 24_000;
-/// The short query range.
+/// The shorter of the two time ranges that each query is run over, in nanoseconds.
 const SHORT_RANGE: i64 = 15 * MINUTE;
-/// Target latency over the short range, in milliseconds.
+/// Target latency of a query over the last 15 minutes, in milliseconds.
 const SHORT_MILLIS_MAX: f64 = 10.0;
-/// Target latency of a full-day search, as a fraction of the baseline search of the raw lines.
+/// Target latency of a search query over 24 hours, as a fraction of the time to grep the uncompressed lines.
 const SEARCH_RATIO_MAX: f64 = 0.4;
-/// Target cold latency: a multiple of the warm latency, plus milliseconds.
+/// Target query latency with cold caches: a multiple of the warm latency, plus a number of milliseconds.
 const COLD_LATENCY_MAX: (f64, f64) = (3.0, 20.0);
 /// Target regex scan rate on one core, in uncompressed MB/s.
 const REGEX_RATE_MIN: f64 = 250.0;
@@ -54,9 +54,9 @@ const REGEX_RATE_MIN: f64 = 250.0;
 const CPU_RESOLUTION: Duration = Duration::from_millis(10);
 /// Target disk usage of segments and manifests, relative to `zstd -3` of the lines.
 const DISK_RATIO_MAX: f64 = 0.65;
-/// Number of pushes to prepare for the concurrent run. They are sent repeatedly.
+/// The number of pushes to encode in advance for measuring queries during ingest. They are sent repeatedly.
 const PUSHES_READY: usize = 64;
-/// Number of lines between deadline checks.
+/// The benchmark's time limit is checked after generating this many lines.
 const ROWS_PER_DEADLINE_CHECK: u64 = 1 << 14;
 
 #[derive(ClapArgs, Debug)]
@@ -88,7 +88,7 @@ pub(super) struct Args {
     pub(super) common: CommonBenchArgs,
 }
 
-/// The data set and its reference files.
+/// The generated data set, its copy in plain files, and the times to grep those files.
 struct DayOfLogs {
     set: DataSet,
     plain: ReferenceData,
@@ -159,7 +159,7 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     Ok(report)
 }
 
-/// A node and the data set that it holds.
+/// The state of the query benchmark: a single-node cluster and the data set loaded into it.
 struct QueryBench<'a> {
     clock: BenchClock,
     day: &'a DayOfLogs,
@@ -271,7 +271,7 @@ fn peak_mb(cluster: &LocalCluster) -> Result<f64> {
     Ok(cluster.nodes[0].resident_bytes()?.1 as f64 / 1e6)
 }
 
-/// Writes the reference files and computes the reference counts.
+/// Writes the data set to plain files, and counts the expected result of each query from them.
 fn write_reference(set: &DataSet, end: i64, dir: &Path, clock: BenchClock) -> Result<ReferenceData> {
     clock.phase("writing the lines")?;
     let bar = ProgressBar::new(set.rows() as u64);
@@ -302,7 +302,7 @@ fn report_load(
     zstd.report(report, 1, cost)
 }
 
-/// Reports the disk usage of the sealed records, relative to `zstd -3` of the same share of the lines.
+/// Reports the disk usage of the segments, relative to the size of the same number of lines under `zstd -3`.
 async fn report_storage(report: &mut BenchReport, runner: &QueryRunner<'_>, plain: &ReferenceData) -> Result<()> {
     let all = BenchQuery {
         name: "all",

@@ -20,7 +20,7 @@ const RUNS_MIN: usize = 3;
 const RUNS_TIME_LIMIT: Duration = Duration::from_secs(6);
 pub(super) const MINUTE: i64 = 60 * 1_000_000_000;
 
-/// The node to query and the time range.
+/// Runs benchmark queries against one node over a fixed time range.
 pub(super) struct QueryRunner<'a> {
     pub(super) client: &'a Client,
     pub(super) node: &'a LocalNode,
@@ -31,7 +31,7 @@ pub(super) struct QueryRunner<'a> {
 impl QueryRunner<'_> {
     pub(super) fn url(&self, question: &BenchQuery) -> String {
         let (end, limit) = (self.end.to_string(), LIMIT.to_string());
-        // Each point is at the end of a whole minute, and the minutes together cover the span.
+        // A metric query has one point at the end of each minute, so that together the points cover the whole time range.
         let is_metric = matches!(question.expected, ExpectedResult::Sum(_) | ExpectedResult::Top(_));
         let first = self.end - self.span + if is_metric { MINUTE } else { 1 };
         let last = if is_metric { self.end } else { self.end + 1 };
@@ -81,7 +81,7 @@ impl QueryRunner<'_> {
     }
 }
 
-/// Summarizes an explain section in one line. Shard times are summed, although shards run in parallel.
+/// Summarizes the `explain` section of a query response in one line. Per-shard timings are summed, although shards run in parallel.
 fn explain(answer: &Value) -> Option<String> {
     let explain = answer.pointer("/data/explain")?;
     let count = |path: &str| explain.pointer(path).and_then(Value::as_u64);

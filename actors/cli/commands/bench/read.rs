@@ -14,7 +14,7 @@ use super::report::Measurement;
 use super::{BenchReport, GENERATED_LINES};
 use crate::commands::now;
 
-/// Number of passes over the same bytes. The fastest counts.
+/// The number of times the input is parsed. The fastest time is reported.
 const PASSES: usize = 5;
 /// Target parse rate for text on one core, in MB/s.
 const TEXT_RATE_MIN: f64 = 200.0;

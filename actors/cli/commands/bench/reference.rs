@@ -18,7 +18,7 @@ use super::quantile;
 pub(super) const SUBSTRING: &str = "12.34.5";
 pub(super) const PASSWORD: &str = r"(Failed|Accepted) password for .* from 1[0-9]{2}\.[0-9]+\.";
 pub(super) const WORD: &str = r"\berror\b";
-/// A `name=number` pair. The pattern has no letter literals to prefilter on.
+/// A regex for a `name=number` pair. It has no letter literals, so a query cannot use it to skip data.
 pub(super) const PAIR: &str = "[a-z]+=[0-9]+";
 /// Matches a status of 500 or more in a JSON line, as an `rg` user would write it.
 const JSON_STATUS: &str = r#""status":5[0-9][0-9]"#;
@@ -26,12 +26,12 @@ const JSON_STATUS: &str = r#""status":5[0-9][0-9]"#;
 const CHUNK_BYTES: usize = 4 << 20;
 /// Number of lines sampled to find a unique ID.
 const CANDIDATES: u64 = 256;
-/// Minimum length of an ID.
+/// The minimum length of a word that counts as an ID for the single-match search.
 const ID_LEN_MIN: usize = 12;
-/// Number of runs of each baseline search, on raw and on compressed lines. The latter is slower and varies less.
+/// How often each grep baseline is run on the uncompressed and on the compressed file. The latter is slower and varies less.
 const RUNS: (usize, usize) = (3, 1);
 
-/// Reference counts for the lines in a time range.
+/// The expected query results for a time range, counted directly from the generated lines.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReferenceCounts {
     pub(super) by_service: BTreeMap<String, u64>,
@@ -39,7 +39,7 @@ pub(super) struct ReferenceCounts {
     pub(super) errors: BTreeMap<String, u64>,
     /// Lines with a status of 500 or more.
     pub(super) failed: u64,
-    /// The subset of `failed` that is JSON.
+    /// JSON lines with a status of 500 or more.
     pub(super) failed_json: u64,
     /// Lines of the `hdfs` service that contain `block`.
     pub(super) blocks: u64,
@@ -66,28 +66,28 @@ impl ReferenceCounts {
 pub(super) struct ReferenceData {
     path: PathBuf,
     compressed: PathBuf,
-    /// File offset at which the last 15 minutes begin.
+    /// The offset in the uncompressed file at which the data set's last 15 minutes begin.
     short_at: u64,
     /// Size of the lines, including newlines.
     pub(super) bytes: u64,
     /// Size of the lines under `zstd -3`.
     pub(super) zstd_bytes: u64,
-    /// An ID that occurs in exactly one line, before the last 15 minutes. `absent` has the same shape and occurs in none.
+    /// An ID that occurs in exactly one line, before the data set's last 15 minutes. `absent` is a similar ID that occurs in no line.
     pub(super) needle: String,
     pub(super) absent: String,
     pub(super) day: ReferenceCounts,
     pub(super) short: ReferenceCounts,
 }
 
-/// The times of one baseline search over all lines.
+/// The times to grep all lines for one pattern, in the uncompressed and in the compressed file.
 pub(super) struct SearchTimes {
-    /// The query that this is the baseline for.
+    /// The name of the benchmark query that searches for the same pattern.
     pub(super) name: &'static str,
     pub(super) raw: Duration,
     pub(super) decompressed: Duration,
 }
 
-/// The implementation of the baseline searches.
+/// The tool that runs the grep baselines that queries are compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Searcher {
     /// The commands `rg` and `zstd`.
@@ -97,14 +97,14 @@ pub(super) enum Searcher {
 }
 
 impl Searcher {
-    /// Uses the commands if both are installed, otherwise the crates.
+    /// Chooses the `rg` and `zstd` commands if both are installed, otherwise the in-process crates.
     pub(super) fn find() -> Self {
         let runs =
             |name: &str| Command::new(name).arg("--version").output().is_ok_and(|output| output.status.success());
         if runs("rg") && runs("zstd") { Self::Commands } else { Self::Crates }
     }
 
-    /// Returns the report names of the raw and the compressed search.
+    /// Returns the labels that the report uses for searching the uncompressed and the compressed file.
     pub(super) fn names(self) -> (&'static str, &'static str) {
         match self {
             Self::Commands => ("ripgrep on the uncompressed lines", "zstd and ripgrep on the compressed lines"),
@@ -117,7 +117,8 @@ impl Searcher {
 }
 
 impl ReferenceData {
-    /// Writes the lines and computes the field-based counts. Calls `tick` for each row and stops if it fails.
+    /// Writes the data set to plain files, and counts its lines by service, level and status. Calls `tick` for each row and stops if it
+    /// fails.
     pub(super) fn write(set: &DataSet, short_from: i64, dir: &Path, tick: impl Fn() -> Result<()>) -> Result<Self> {
         let (path, packed_path) = (dir.join("raw.log"), dir.join("raw.log.zst"));
         let mut file = BufWriter::with_capacity(1 << 20, File::create(&path)?);
@@ -155,7 +156,7 @@ impl ReferenceData {
         self.bytes as f64 / self.zstd_bytes as f64
     }
 
-    /// Computes the text-based counts. Verifies that `needle` occurs once and `absent` never.
+    /// Counts the lines that match each search pattern. Verifies that the `needle` ID occurs once and the `absent` ID never.
     pub(super) fn count_lines(&mut self) -> Result<()> {
         let texts = [&self.needle, &self.absent, SUBSTRING].map(|text| Regex::new(&regex::escape(text)));
         let [needle, absent, substring] = texts;
@@ -243,7 +244,7 @@ fn id_of(text: &str) -> Option<&str> {
         .max_by_key(|word| word.len())
 }
 
-/// Returns a candidate that occurs exactly once in the file. Picks the middle one if there are several.
+/// Returns an ID from `candidates` that occurs exactly once in the file. Picks the middle one if there are several.
 fn unique_id(path: &Path, mut candidates: Vec<String>) -> Result<String> {
     // Sort longest first, so that no ID matches as the prefix of another.
     candidates.sort_by_key(|id| std::cmp::Reverse(id.len()));

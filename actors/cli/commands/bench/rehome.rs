@@ -26,9 +26,9 @@ const LOST: u64 = 4;
 const GRACE: Duration = Duration::from_secs(2);
 /// Timeout for full replication to be restored.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(900);
-/// Buffer size of the baseline copy.
+/// The buffer size for the plain TCP file copy that serves as the baseline.
 const PIECE_BYTES: usize = 1 << 20;
-/// Uncompressed bytes per request of the foreground load.
+/// Uncompressed bytes per write request that is sent while replicas are rebuilt.
 const REQUEST_BYTES: usize = 16 << 10;
 /// Duration of the unmeasured warm-up load.
 const WARM_UP: Duration = Duration::from_secs(3);
@@ -113,7 +113,7 @@ async fn lose(filled: &mut FilledCluster) -> Result<NodeLoss> {
     Ok(NodeLoss { killed, restored })
 }
 
-/// Repeats the measurement under a steady write load.
+/// Measures the rebuilding of a lost node's replicas under a steady write load.
 async fn under_load(args: &Args, report: &mut BenchReport) -> Result<()> {
     let mut filled = fill(args).await?;
     let pressure = LoadProfile {

@@ -21,7 +21,7 @@ pub(super) struct BenchReport {
     wrong: Vec<String>,
 }
 
-/// One measurement.
+/// One named value in a benchmark report, with its unit and any targets.
 #[derive(Debug, Serialize)]
 pub(super) struct Measurement {
     name: String,
@@ -30,28 +30,28 @@ pub(super) struct Measurement {
     /// The value divided by its baseline, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     ratio: Option<f64>,
-    /// The upper target, if any.
+    /// The highest value that meets the performance target, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     at_most: Option<f64>,
-    /// The lower target, if any.
+    /// The lowest value that meets the performance target, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     at_least: Option<f64>,
 }
 
 impl Measurement {
-    /// Sets the baseline.
+    /// Records the ratio of this measurement to `baseline`.
     pub(super) fn over(&mut self, baseline: f64) -> &mut Self {
         self.ratio = (baseline > 0.0).then(|| self.value / baseline);
         self
     }
 
-    /// Sets an upper target.
+    /// Sets the highest value that meets the performance target.
     pub(super) fn at_most(&mut self, most: f64) -> &mut Self {
         self.at_most = Some(most);
         self
     }
 
-    /// Sets a lower target.
+    /// Sets the lowest value that meets the performance target.
     pub(super) fn at_least(&mut self, least: f64) -> &mut Self {
         self.at_least = Some(least);
         self

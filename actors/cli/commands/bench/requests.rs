@@ -21,7 +21,7 @@ use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, ScratchDir, quantile,
 const RATE_MIN: f64 = 30_000.0;
 /// Target CPU time per request, in microseconds.
 const CPU_MICROS_MAX: f64 = 45.0;
-/// Duration of the baseline run.
+/// How long the clients send to a no-op server, as a baseline.
 const BASELINE: Duration = Duration::from_secs(5);
 /// Interval between memory samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -104,7 +104,7 @@ pub(super) struct SenderTotals {
     pub(super) count: u64,
     pub(super) refused: u64,
     pub(super) took: Duration,
-    /// Sorted latencies of every sixteenth request, if it was stored.
+    /// The sorted latencies of a sample of the successful requests, one in sixteen.
     pub(super) latencies: Vec<Duration>,
 }
 

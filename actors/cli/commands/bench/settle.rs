@@ -17,7 +17,7 @@ use super::super::replication_status::get;
 const IDLE_THRESHOLD: (f64, Duration) = (0.05, Duration::from_secs(2));
 /// Timeout for becoming idle. After it, the benchmark continues anyway.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Like `IDLE_TIMEOUT`, but also allows for sealing idle heads and compacting all written data.
+/// Timeout for the nodes to seal their idle heads, finish compaction and become idle.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -33,7 +33,7 @@ pub(super) struct NodeDataSize {
 }
 
 impl NodeDataSize {
-    /// Fetches the totals from the node.
+    /// Fetches a node's head and segment sizes, summed over its shards.
     pub(super) async fn fetch(client: &Client, url: &str) -> Result<Self> {
         let reports: Vec<ReplicaStatus> = get(client, &format!("{url}/api/v1/replicas")).await?;
         let shards = || reports.iter().filter(|report| report.shard != ShardId::METADATA);

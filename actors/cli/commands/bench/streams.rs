@@ -23,20 +23,21 @@ use super::query_runner::QueryRunner;
 use super::settle::{NodeDataSize, wait_until_idle};
 use super::{BenchReport, CommonBenchArgs, MEMORY_MAX_MB, READY_TIMEOUT, ScratchDir, quantile};
 
-/// A shard is compacted once it has 125 segments.
+/// More shards than the default, because a shard is compacted once it has 125 segments.
 const SHARDS: u32 = 64;
-/// The smallest allowed head limit. Each head is sealed at about a thirtieth of it.
+/// Node settings with the smallest allowed head size limit, to produce many small segments. Each head is sealed at about a thirtieth of the
+/// limit.
 const SMALL_HEADS: &str = "\n[limits]\nhead_bytes_max = \"1 MiB\"\n";
-/// Longer than the node's own query timeout.
+/// The HTTP timeout for a query. Longer than the node's own query timeout.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(65);
 const WRITERS: usize = 8;
-/// Uncompressed bytes per push while filling. Must be below the head limit.
+/// Uncompressed bytes per push while filling the node with data. Must be below the head size limit.
 const FILL_PUSH_BYTES: usize = 128 << 10;
 /// Number of pushes between checks of the segment count.
 const PUSHES_PER_POLL: usize = 32;
 /// Number of services that the streams belong to.
 const SERVICES: u64 = 20;
-/// Nanoseconds between two records.
+/// Nanoseconds between the timestamps of consecutive records.
 const TIMESTAMP_STEP: u64 = 20_000_000;
 
 #[derive(ClapArgs, Debug)]

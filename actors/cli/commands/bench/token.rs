@@ -11,9 +11,9 @@ use millpond_actors::secrets;
 use super::BenchReport;
 use crate::commands::now;
 
-/// Target time per check, in microseconds.
+/// Target time to verify one token, in microseconds.
 const CHECK_MICROS_MAX: f64 = 5.0;
-/// Checks per pass. The fastest of `PASSES` passes counts.
+/// Token verifications per timed pass. The fastest of `PASSES` passes is reported.
 const CHECKS: usize = 100_000;
 const PASSES: usize = 5;
 

@@ -58,7 +58,7 @@ impl PemBlock {
         Ok(Self { text, content })
     }
 
-    /// Returns this block's revocation list if the given CA signed it.
+    /// Returns this PEM block's revocation list if the given CA signed it.
     fn list_of(&self, authority: &[u8]) -> Option<&RevocationList> {
         let PemContent::List(der, list) = &self.content else { return None };
         let ((_, signed), (_, authority)) = (parse_x509_crl(der).ok()?, parse_x509_certificate(authority).ok()?);

@@ -111,7 +111,7 @@ impl CertDir {
         Ok(WrittenFile { file, what: what.to_owned() })
     }
 
-    /// Copies a file that is about to be overwritten into `replaced`.
+    /// Copies a certificate or key that is about to be overwritten into the `replaced` directory.
     fn keep(&self, path: &Path, name: &str, mode: u32) -> Result<PathBuf> {
         let (text, directory) = (read(path)?, self.0.join(REPLACED));
         fs::create_dir_all(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
@@ -179,7 +179,7 @@ impl CertDir {
         self.put(AUTHORITY, issue::authority(cluster)?, "CA certificate; keep its key off the nodes")
     }
 
-    /// Issues a certificate. An existing one is copied to `replaced`.
+    /// Issues a certificate. An existing one is first copied to the `replaced` directory.
     pub(super) fn issue(&self, subject: &CertSubject, days: u32) -> Result<WrittenFile> {
         let issued = self.signer(&self.authorities()?)?.issue(subject, days)?;
         let file = self.files(&subject.file).0;
@@ -217,12 +217,12 @@ impl CertDir {
     /// Adds a new signing CA. The old CA stays trusted.
     pub(super) fn rotate(&self, cluster: &str) -> Result<Vec<WrittenFile>> {
         let (mut authorities, of_key) = (self.authorities()?, self.files(AUTHORITY).1);
-        // Without its key, the old CA would look like an external one and would never be retired.
+        // Check that the old CA's key exists. Without it, the old CA would look like an external one and would never be retired.
         self.signer(&authorities)?;
         let kept = self.keep(&of_key, AUTHORITY, KEY_MODE)?;
         let (certificate, key) = issue::authority(cluster)?;
         authorities.append(&certificate)?;
-        // Publish before replacing the key, so that `authority.key` always matches a trusted CA.
+        // Write `authority.pem` before replacing the key, so that `authority.key` always matches a trusted CA.
         let published = self.publish(&authorities, "old and new CA certificates")?;
         write(&of_key, &key, KEY_MODE)?;
         let new = WrittenFile { file: of_key, what: "key of the new CA".to_owned() };

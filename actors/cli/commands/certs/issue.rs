@@ -23,7 +23,7 @@ const BACKDATE_SECONDS: u64 = 3_600;
 /// The subject of a certificate: a node or a client role.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct CertSubject {
-    /// The file name, without extension.
+    /// The name of the certificate and key files, without extension.
     pub(super) file: String,
     /// A description for the command's output.
     pub(super) description: String,
@@ -31,7 +31,7 @@ pub(super) struct CertSubject {
 }
 
 impl CertSubject {
-    /// Returns a node's subject, with its identity name and the host names that clients use.
+    /// Returns the certificate subject of a node: the DNS name that identifies it to other nodes, and the host names that clients use.
     pub(super) fn node(cluster: &ClusterSettings, node: &NodeConfig) -> Self {
         let own = node_name(cluster.name.as_str(), node.id);
         let known = [node.http.host(), node.peer.host()].into_iter().flatten().map(|host| match host {
@@ -128,7 +128,7 @@ impl Signer {
             reason_code: None,
             invalidity_date: None,
         };
-        // The list must use the same key identifier as the CA's certificates.
+        // The revocation list must use the same key identifier as the CA's certificates.
         let (_, authority) = parse_x509_certificate(&self.certificate)?;
         let key = authority.extensions().iter().find_map(|extension| {
             let ParsedExtension::SubjectKeyIdentifier(key) = extension.parsed_extension() else { return None };
@@ -136,7 +136,7 @@ impl Signer {
         });
         let params = CertificateRevocationListParams {
             this_update: epoch + now.saturating_sub(Duration::from_secs(BACKDATE_SECONDS)),
-            // The list is not reissued on a schedule, so it is valid for as long as a CA.
+            // The revocation list is not reissued on a schedule, so it is valid for as long as a CA.
             next_update: epoch + now + Duration::from_secs(AUTHORITY_DAYS * DAY),
             crl_number: u64::try_from(now.as_millis())?.into(),
             issuing_distribution_point: None,

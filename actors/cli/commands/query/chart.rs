@@ -34,7 +34,7 @@ pub(super) struct Canvas<'a> {
     pub(super) query: &'a str,
 }
 
-/// The finite points of a series.
+/// The points of a series as `(timestamp, value)`, without NaN and infinite values.
 type Curve = Vec<(f64, f64)>;
 
 fn curve(series: &Series) -> Curve {

@@ -82,7 +82,7 @@ struct Times {
     total_seconds: f64,
 }
 
-/// The reasons for skipping data: the JSON key suffix and its description.
+/// The reasons why a query skips segments, blocks or batches: each is a JSON key suffix and its description.
 const REASONS: [(&str, &str); 4] = [
     ("OutOfRange", "out of the time range"),
     ("OfOtherStreams", "of other streams"),
@@ -95,7 +95,7 @@ fn milliseconds(seconds: f64) -> String {
 }
 
 impl ScanTotals {
-    /// Writes the considered, skipped and read counts, each line prefixed with `indent`.
+    /// Writes how much data the query considered, skipped and read. Each line is prefixed with `indent`.
     fn write(&self, out: &mut impl Write, indent: &str) -> io::Result<()> {
         let Counts { segments, blocks, batches } = self.considered;
         let (segments, blocks) = (pluralize(segments, "segments"), pluralize(blocks, "blocks"));

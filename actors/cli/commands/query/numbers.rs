@@ -10,12 +10,12 @@ use super::response::{Series, time};
 use crate::commands::TextStyle;
 use crate::commands::table::{ColumnAlignment, Table};
 
-/// Maximum number of series that get their own columns.
+/// The maximum number of series for the table layout that has one column per series.
 const COLUMNS_MAX: usize = 8;
 /// Placeholder for a missing sample.
 const MISSING_SAMPLE: &str = "-";
 
-/// Writes the samples in the first layout that fits `width`, if a width is given.
+/// Writes a metric result as a table, in the first layout that fits the terminal `width`, if one is given.
 pub(super) fn write(out: &mut impl Write, series: &[Series], width: Option<usize>, paint: TextStyle) -> io::Result<()> {
     let names: Vec<String> = series.iter().map(Series::name).collect();
     let fits = |table: &Table| width.is_none_or(|width| table.width() <= width);

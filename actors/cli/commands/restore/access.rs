@@ -36,7 +36,7 @@ fn names<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     names.into_iter().map(|name| name.escape_debug().to_string()).collect::<Vec<_>>().join(", ")
 }
 
-/// Compares the limits in the backup with those of the cluster. Changes nothing.
+/// Compares the tenant limits in the backup with the cluster's, and returns which to restore. Changes nothing.
 pub(super) async fn plan(nodes: &NodesArgs, saved: &AccessEntry, other_retention: bool) -> Result<LimitsPlan> {
     if saved.tenants.is_empty() {
         return Ok(LimitsPlan::default());

@@ -39,7 +39,7 @@ use serde::Deserialize;
 use super::backup::{ProgressReporter, select_manifest, store_argument};
 use super::{CredentialsArgs, NodesArgs, fetch_json, human_bytes, node_argument, now, pluralize};
 
-/// Timeout for one attempt. A node responds with 504 before it expires.
+/// Timeout for one HTTP request. Longer than a node's own timeout, so that the node's 504 arrives first.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Initial and maximum retry delay.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
@@ -294,7 +294,7 @@ impl RestoreTarget {
         if answer.status.is_success() { Ok(()) } else { Err(refusal(path, answer.status, &answer.text())) }
     }
 
-    /// Runs a restore step on the cluster. Returns `None` if its version does not support steps.
+    /// Sends a restore step, such as restoring tokens, to the cluster. Returns `None` if the cluster is too old to support this endpoint.
     async fn step(&self, step: RestoreStep) -> Result<Option<RestoreStepReport>> {
         let body = serde_json::to_vec(&RestoreStepRequest { backup: self.backup.clone(), step })?;
         let answer = self.send(RESTORE_STEPS_PATH, &[("content-type", "application/json")], body.into()).await?;
@@ -307,7 +307,7 @@ impl RestoreTarget {
         serde_json::from_slice(&answer.body).context("unexpected response")
     }
 
-    /// Records a step in the cluster's audit log.
+    /// Records the start or end of the restore in the cluster's audit log.
     async fn audit(&self, step: RestoreStep) -> Result<()> {
         self.step(step).await.map(drop)
     }
@@ -317,7 +317,7 @@ struct Restore<'a> {
     store: &'a BackupStore,
     target: &'a RestoreTarget,
     state: Mutex<State>,
-    /// Total bytes of all segments.
+    /// The total size of the backup's segments.
     all: u64,
 }
 

@@ -21,7 +21,7 @@ use crate::commands::{now, selector};
 
 /// Maximum time that a line waits for its batch to fill.
 pub(super) const LINGER: Duration = Duration::from_millis(500);
-/// Maximum number of problems per file to report individually.
+/// The maximum number of skipped or truncated records per file to report individually.
 const PROBLEMS_LISTED_MAX: usize = 5;
 
 const INVALID_TIME: &str = "an invalid timestamp or a two-digit year: such records get the current time. If the timestamp has no zone and appears to be in the \
@@ -38,17 +38,17 @@ pub(super) struct Batch {
     pub(super) records: usize,
     pub(super) line_bytes: usize,
     pub(super) read_bytes: u64,
-    /// The checkpoint to save once the batch is stored.
+    /// The file position to save for `--follow` once the batch is stored.
     pub(super) checkpoint: Option<PendingCheckpoint>,
 }
 
-/// A checkpoint waiting to be saved.
+/// The read positions of a followed file, to be saved once their batch is stored.
 pub(super) struct PendingCheckpoint {
     pub(super) file: Arc<CheckpointFile>,
     pub(super) state: Vec<u8>,
 }
 
-/// A message from a reader thread to the sender.
+/// A message from a thread that reads input to the task that uploads batches.
 pub(super) enum ReaderEvent {
     Batch(Batch),
     /// A warning that does not fail the command, such as a temporary read error.
@@ -112,19 +112,19 @@ impl Batcher {
         }
     }
 
-    /// Queues a message for the sender. Returns false if the sender has stopped.
+    /// Queues a message for the task that uploads batches. Returns false if that task has stopped.
     #[must_use]
     pub(super) fn notify(&self, events: ReaderEvent) -> bool {
         self.events.blocking_send(events).is_ok()
     }
 
-    /// Adds records from `reader` until it is empty or the batch is full. Returns false if the sender has stopped.
+    /// Adds records from `reader` until it is empty or the batch is full. Returns false if the upload task has stopped.
     #[must_use]
     pub(super) fn fill(&mut self, reader: &mut LogReader) -> bool {
         self.take_while(reader, |batcher| !batcher.is_full())
     }
 
-    /// Adds all available records from `reader`. Returns false if the sender has stopped.
+    /// Adds all available records from `reader` to the batch. Returns false if the upload task has stopped.
     #[must_use]
     pub(super) fn take_all(&mut self, reader: &mut LogReader) -> bool {
         self.take_while(reader, |_| true)
@@ -173,7 +173,7 @@ impl Batcher {
             ))
     }
 
-    /// Reports a skipped or truncated record, up to `PROBLEMS_LISTED_MAX` per file. Returns false if the sender has stopped.
+    /// Reports a skipped or truncated record, up to `PROBLEMS_LISTED_MAX` per file. Returns false if the upload task has stopped.
     fn report_problem(&mut self, why: impl std::fmt::Display) -> bool {
         self.refused += 1;
         self.refused > PROBLEMS_LISTED_MAX || self.notify(ReaderEvent::InputLost(format!("{}: {why}", self.name)))
@@ -201,12 +201,13 @@ impl Batcher {
         self.encoded >= Self::BYTES
     }
 
-    /// Returns how much longer the pending lines may wait, or `None` if there are none.
+    /// Returns the time left until the current batch must be sent even if it is not full, or `None` if it is empty.
     pub(super) fn linger_remaining(&self) -> Option<Duration> {
         (!self.streams.is_empty()).then(|| LINGER.saturating_sub(self.began.elapsed()))
     }
 
-    /// Queues the pending lines as a batch. `consumed` is the total input read so far. Returns false if the sender has stopped.
+    /// Queues the pending lines as a batch. `consumed` is the number of input bytes read so far. Returns false if the upload task has
+    /// stopped.
     #[must_use]
     pub(super) fn flush(&mut self, consumed: u64, checkpoint: Option<PendingCheckpoint>) -> bool {
         let streams = std::mem::take(&mut self.streams);
@@ -228,10 +229,10 @@ impl Batcher {
         self.notify(ReaderEvent::Batch(batch))
     }
 
-    /// Reports how many problems were not listed individually.
+    /// Reports how many skipped or truncated records were not listed individually.
     pub(super) fn end(&self) {
         if let Some(more) = self.refused.checked_sub(PROBLEMS_LISTED_MAX).filter(|more| *more > 0) {
-            // If the sender has stopped, it has already reported why.
+            // If the upload task has stopped, it has already reported why.
             let _ = self.notify(ReaderEvent::InputLost(format!(
                 "{}: {more} more records were truncated or not sent",
                 self.name

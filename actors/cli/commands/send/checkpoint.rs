@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-/// Number of bytes before the position that are used to recognize a file.
+/// The number of bytes before the read position that are saved, to recognize the file after a restart.
 const MARK_BYTES: u64 = 64;
 
 /// A read position in a specific file.
@@ -28,12 +28,12 @@ impl FilePosition {
         Ok(Self { device: metadata.dev(), inode: metadata.ino(), offset, mark: mark(file, offset)? })
     }
 
-    /// Returns true if the device and inode match. Does not need to open the file.
+    /// Returns true if `metadata` has the device and inode of this position's file. Does not need to open the file.
     pub(super) fn may_be_in(&self, metadata: &Metadata) -> bool {
         metadata.is_file() && (metadata.dev(), metadata.ino()) == (self.device, self.inode)
     }
 
-    /// Returns true if this is the same file and the bytes before the position are unchanged.
+    /// Returns true if this position belongs to `file`: the inode matches and the bytes before the position are unchanged.
     pub(super) fn is_in(&self, file: &File) -> io::Result<bool> {
         let metadata = file.metadata()?;
         Ok(self.may_be_in(&metadata) && metadata.len() >= self.offset && mark(file, self.offset)? == self.mark)
@@ -69,7 +69,7 @@ impl CheckpointFile {
         fs::read(&self.0).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
     }
 
-    /// Atomically saves the output of [`encode`].
+    /// Atomically saves the read positions, as serialized by [`encode`].
     pub(super) fn save(&self, state: &[u8]) -> io::Result<()> {
         let new = self.0.with_extension("new");
         if let Some(dir) = self.0.parent() {

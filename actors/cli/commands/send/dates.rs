@@ -11,11 +11,11 @@ use millpond::reader::{LogReader, ReadError, ReadRecord};
 use millpond::time::{DateEvidence, DateOrder};
 use millpond_client::input;
 
-/// Size and time limits for buffering the records of a pipe.
+/// Size and time limits for buffering piped records while waiting for a date that shows whether the day or the month comes first.
 const HELD_BYTES_MAX: usize = 32 << 20;
 const HELD_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// How to look ahead in an input. Used at most once.
+/// How to read ahead in an input to find out whether its dates put the day or the month first. Used at most once.
 pub(super) enum Lookahead {
     File(PathBuf, Box<LogReader>),
     Pipe,
@@ -27,7 +27,7 @@ pub(super) struct DateOrderDetector {
     evidence: DateEvidence,
     lookahead: Option<Lookahead>,
     held: VecDeque<Result<ReadRecord, ReadError>>,
-    /// While records are buffered: the start time and the buffered bytes.
+    /// When buffering began and the bytes buffered, while records are held back until the date order is known.
     waiting: Option<(Instant, usize)>,
 }
 
@@ -46,7 +46,7 @@ impl DateOrderDetector {
         self.waiting = None;
     }
 
-    /// Returns the next record that does not have to be buffered.
+    /// Returns the next record, or `None` if there is none or records are being held back until the date order is known.
     pub(super) fn next(&mut self, reader: &mut LogReader) -> Option<Result<ReadRecord, ReadError>> {
         loop {
             let may_wait =

@@ -23,10 +23,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const ROTATED_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Read buffer size.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Number of bytes at the start of a file to search for a table header.
+/// The number of bytes at the start of a file to search for a header row, as in CSV, when resuming in the middle.
 const HEADER_BYTES: u64 = 64 << 10;
 
-/// A file that is or was at the followed path.
+/// An open log file that `--follow` is reading. It may have been renamed by log rotation.
 struct FollowedFile {
     file: File,
     reader: LogReader,
@@ -34,11 +34,11 @@ struct FollowedFile {
     read: u64,
     /// The end of the last complete line. Used to detect that the file was replaced or truncated.
     seen: FilePosition,
-    /// Where a restart resumes: before any lines that are still waiting for a continuation line.
+    /// The position at which a restart resumes: the start of any multi-line record that may still be incomplete.
     resume_at: FilePosition,
     /// When the file last grew.
     grew: Instant,
-    /// Whether the unterminated end of the file has been sent as a complete record.
+    /// Whether the file's last line has been sent even though it has no newline.
     is_flushed: bool,
 }
 
@@ -69,9 +69,9 @@ impl FollowedFile {
         Ok(lines > 0)
     }
 
-    /// Returns the offset of the first line that the reader is holding back. The reader must be at the end of a line.
+    /// Returns the file offset of the multi-line record that the reader is still assembling. The reader must be at the end of a line.
     fn start_of_held(&self) -> io::Result<u64> {
-        // Scan backwards to the newline that precedes that line.
+        // Scan backwards to the newline before the record's first line.
         let (mut breaks, mut end, mut block) = (self.reader.lines_held() + 1, self.read, [0; 8 << 10]);
         while breaks > 1 || end < self.read {
             let start = end.saturating_sub(block.len() as u64).max(self.resume_at.offset);
@@ -92,7 +92,7 @@ impl FollowedFile {
     }
 }
 
-/// Follows one path.
+/// Reads new lines from a log file as it grows, across log rotation.
 pub(super) struct FileFollower {
     path: PathBuf,
     reading: ParseArgs,
@@ -101,7 +101,7 @@ pub(super) struct FileFollower {
     open: Vec<FollowedFile>,
     batcher: Batcher,
     consumed: u64,
-    /// The most recently queued positions. `generation` counts how often the file at the path was replaced or truncated.
+    /// The serialized read positions of the last queued batch. `generation` counts how often the file was replaced or truncated.
     state: Vec<u8>,
     generation: u64,
     /// The last error reported, to avoid repeating it.
@@ -125,7 +125,7 @@ impl FileFollower {
         }
     }
 
-    /// Follows the path until the sender stops.
+    /// Follows the file until the upload task stops.
     pub(super) fn run(mut self) {
         self.resume();
         if !self.open.is_empty() {
@@ -169,7 +169,7 @@ impl FileFollower {
         }
     }
 
-    /// Polls the path and every open file once. Returns false if the sender has stopped.
+    /// Checks for log rotation and reads new data from every open file. Returns false if the upload task has stopped.
     fn poll(&mut self) -> io::Result<bool> {
         let looked = self.reopen_if_changed();
         let last = self.open.len().saturating_sub(1);
@@ -224,7 +224,7 @@ impl FileFollower {
             if !self.batcher.take_all(&mut cut.reader) {
                 break;
             }
-            // A program that writes a table does not repeat the header when its file is truncated.
+            // A program that writes CSV or a similar format does not repeat the header row when its file is truncated.
             if open.file.metadata().is_ok_and(|metadata| cut.seen.may_be_in(&metadata)) {
                 open.reader.resume_after(cut.reader, true);
             }
@@ -233,7 +233,7 @@ impl FileFollower {
         Ok(())
     }
 
-    /// Moves the parsed records of file `at` into the batch. Returns false if the sender has stopped.
+    /// Moves the parsed records of the open file at index `at` into the batch. Returns false if the upload task has stopped.
     fn take(&mut self, at: usize) -> bool {
         let open = &mut self.open[at];
         if !self.batcher.take_all(&mut open.reader) {
@@ -253,7 +253,7 @@ impl FileFollower {
     fn take_rest(&mut self, at: usize) -> io::Result<bool> {
         let open = &mut self.open[at];
         let length = open.file.seek(SeekFrom::End(0))?;
-        // The partial record will never be completed.
+        // The file was rotated, so its incomplete last record will never be completed.
         open.reader.end();
         if !self.batcher.take_all(&mut open.reader) {
             return Ok(false);
@@ -271,8 +271,9 @@ impl FileFollower {
         encode(&self.open.iter().map(|open| open.resume_at.clone()).collect::<Vec<_>>())
     }
 
-    /// Derives the next idempotency key from the positions that a restart would load, so that a batch stored just before a crash is
-    /// deduplicated. Includes the generation, because a truncated and rewritten file can reach the same positions again.
+    /// Derives the next idempotency key from the checkpointed read positions, so that a batch stored just before a crash is deduplicated
+    /// after the restart. Includes the count of file replacements, because a truncated and rewritten file can reach the same positions
+    /// again.
     fn continue_at(&mut self, state: Vec<u8>) {
         if state != self.state {
             self.batcher.keys.continue_at(&[&state[..], &self.generation.to_le_bytes()].concat());

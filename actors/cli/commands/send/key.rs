@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
-/// The inputs of one run, indexed by the hash of their first batch. Distinguishes files that start identically.
+/// The input files of one `send` command, indexed by the hash of their first batch. Gives different idempotency keys to files that start
+/// identically.
 #[derive(Clone, Debug, Default)]
 pub(super) struct InputRegistry(Arc<Mutex<BTreeMap<u128, Vec<PathBuf>>>>);
 
@@ -28,9 +29,9 @@ impl InputRegistry {
 #[derive(Debug)]
 pub(super) struct IdempotencyKeys {
     path: PathBuf,
-    /// `None` once the first key has been generated.
+    /// The command's input files, used to make the first idempotency key unique. `None` after that key.
     inputs: Option<InputRegistry>,
-    /// A hash of everything before the next batch.
+    /// A running hash of all input before the next batch.
     position: u128,
 }
 
@@ -39,12 +40,13 @@ impl IdempotencyKeys {
         Self { path: path.canonicalize().unwrap_or_else(|_| path.to_owned()), inputs: Some(inputs), position: 0 }
     }
 
-    /// Replaces the running hash with one of `position`, which a later run can reproduce without rereading the input.
+    /// Derives later idempotency keys from the file `position` instead of the input so far, so that a restart can reproduce them without
+    /// rereading the file.
     pub(super) fn continue_at(&mut self, position: &[u8]) {
         (self.inputs, self.position) = (None, xxh3_128(position));
     }
 
-    /// Returns the key for the next batch.
+    /// Returns the idempotency key for the next batch.
     pub(super) fn next(&mut self, body: &[u8]) -> String {
         if let Some(inputs) = self.inputs.take() {
             self.position = inputs.rank(&self.path, xxh3_128(body)) as u128;

@@ -45,7 +45,7 @@ const BATCHES_AHEAD_MAX: usize = 2;
 const CHUNKS_AHEAD_MAX: usize = 4;
 /// Print a notice if a batch takes longer than this.
 const SLOW_BATCH_NOTICE: Duration = Duration::from_secs(3);
-/// Timeout for one attempt. A node responds with 504 before it expires.
+/// Timeout for one HTTP request. Longer than a node's own timeout, so that the node's 504 arrives first.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// With `--follow`, the delay before retrying a batch that exceeded the tenant's stream limit.
 const STREAM_LIMIT_WAIT: Duration = Duration::from_secs(2);
@@ -293,7 +293,7 @@ fn read_files(files: &[PathBuf], reading: &ParseArgs, labels: &[(String, String)
     }
 }
 
-/// Reads one file into batches. Returns false if the sender has stopped.
+/// Reads one file into batches. Returns false if the task that uploads batches has stopped.
 ///
 /// Reads on a separate thread, because a pipe can deliver one line and then block for a long time.
 fn read_file(file: &Path, reading: &ParseArgs, batcher: &mut Batcher) -> io::Result<bool> {
@@ -314,9 +314,10 @@ fn read_file(file: &Path, reading: &ParseArgs, batcher: &mut Batcher) -> io::Res
         }
     });
     let (mut reader, mut consumed) = (reading.reader(file), 0);
-    // A file must be split into the same batches on every run, or deduplication would fail. So only a pipe uses timeouts.
+    // A file must be split into the same batches on every run, or deduplication would fail. So only input from a pipe flushes a batch on a
+    // timeout.
     let is_pipe = regular_file(file).is_none();
-    // When the last chunk arrived. `None` once the pipe counts as paused.
+    // When the last chunk of input arrived. `None` once the input has been silent for `LINGER`.
     let mut active: Option<Instant> = None;
     loop {
         let until_pause = active.map(|since| LINGER.saturating_sub(since.elapsed()));
@@ -355,7 +356,7 @@ fn read_file(file: &Path, reading: &ParseArgs, batcher: &mut Batcher) -> io::Res
     }
 }
 
-/// Moves all available records into batches and queues each full one. Returns false if the sender has stopped.
+/// Moves all available records into batches and queues each full one. Returns false if the task that uploads batches has stopped.
 fn drain(reader: &mut LogReader, batcher: &mut Batcher, consumed: u64) -> bool {
     while batcher.fill(reader) {
         if !batcher.is_full() {
