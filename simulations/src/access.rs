@@ -1,7 +1,8 @@
-//! Checks token and rate limit invariants.
+//! Checks invariants of API tokens and tenant rate limits.
 //!
-//! Once the token lease has passed after a token was created or revoked, every node must either know of the change or refuse to
-//! authenticate tokens. A tenant must never ingest more than its rate allows, plus one burst per node incarnation.
+//! Once `TOKEN_LEASE` (how long a node may trust its copy of the tokens) has passed after a token was created or revoked, every node must
+//! either know of the change or refuse to authenticate tokens. A tenant must never ingest more than its rate allows, plus one burst per
+//! node incarnation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,7 +20,7 @@ use crate::observe::Observer;
 
 /// The rate-limited tenant.
 const TENANT: &str = "limited";
-/// Maximum virtual time between two requests of that tenant.
+/// Maximum virtual time between two requests of the rate-limited tenant.
 const PAUSE_MS: u64 = 400;
 
 /// The token and limit changes that the cluster has acknowledged to operators.
@@ -91,7 +92,8 @@ impl AccessModel {
         }
     }
 
-    /// Returns a violation if any node's token state contradicts an acknowledged change. Only valid after convergence.
+    /// Returns a violation if any node's token state contradicts an acknowledged change. Only valid once all faults are healed and all
+    /// nodes have caught up.
     pub(crate) fn check_converged(&self, nodes: &[Arc<Node>]) -> Option<String> {
         let known = self.state();
         nodes.iter().filter_map(|node| Some((node.id, node.up()?))).find_map(|(id, up)| {
@@ -103,7 +105,8 @@ impl AccessModel {
         })
     }
 
-    /// Returns a violation if a node authenticates a token incorrectly after the lease has passed. Valid at any time, even during faults.
+    /// Returns a violation if a node authenticates a token incorrectly more than `TOKEN_LEASE` after it was created or revoked. Valid at
+    /// any time, even during faults.
     fn check_after_lease(&self, nodes: &[Arc<Node>], observed: &Observer) -> Option<String> {
         let known = self.state();
         let settled = || known.tokens.iter().filter(|(_, (_, since))| since.elapsed() >= TOKEN_LEASE);
@@ -176,7 +179,7 @@ pub(crate) async fn run_limited_tenant(
     }
 }
 
-/// Returns the maximum bytes that a tenant may ingest in the given time, across the given number of node incarnations.
+/// Returns the maximum bytes that a tenant may ingest in the given time. Each node incarnation (process start) allows one more burst.
 fn max_admitted_bytes(rate: RateLimit, within: Duration, incarnations: usize) -> u64 {
     let seconds = within.as_secs() + 1;
     rate.bytes * seconds + rate.burst * incarnations as u64

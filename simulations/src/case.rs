@@ -1,16 +1,16 @@
 //! The input and result of a simulation run, as plain data.
 //!
-//! A case holds the seed, cluster size, knobs, faults and operator actions. A failing case can be saved to a file (a plan), shrunk and
-//! replayed. All times are virtual milliseconds since the start of the run.
+//! A case holds the seed, cluster size, tuning parameters (knobs), faults and operator actions. A failing case can be saved to a file (a
+//! plan), shrunk and replayed. All times are virtual milliseconds since the start of the run.
 
 use millpond_actors::testbed::encoders::WireProtocol;
 use serde::{Deserialize, Serialize};
 
-/// The complete input of one run. The same case always produces a byte-identical trace.
+/// The complete input of one simulation run. The same input always produces a byte-identical event trace.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Case {
-    /// The seed from which every random stream is derived.
+    /// The seed from which all randomness in the run is derived.
     pub seed: u64,
     /// Number of initial nodes. Each shard has replicas on three of them.
     pub nodes: u64,
@@ -27,7 +27,7 @@ pub struct Case {
     /// Whether all nodes start on a build that only supports the previous cluster version.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub upgrades: bool,
-    /// Name of a bug to inject. Requires a build with mutants.
+    /// Name of a deliberate bug (mutant) to inject. Requires a debug build.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mutant: Option<String>,
 }
@@ -46,14 +46,14 @@ pub struct MembershipSettings {
     pub zones: u64,
 }
 
-/// No spare nodes, and a rehoming delay longer than any run.
+/// The default has no spare nodes, and waits longer than any run before moving a dead node's replicas.
 impl Default for MembershipSettings {
     fn default() -> Self {
         Self { spares: 0, rehome_after_ms: 300_000, rebalance: false, zones: 0 }
     }
 }
 
-/// An operation and its start time.
+/// An operator action and its start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TimedOperation {
@@ -92,19 +92,19 @@ pub enum Operation {
     },
     /// Changes the replication factor.
     SetReplication {
-        /// 1, 3 or 5.
+        /// The new replication factor: 1, 3 or 5.
         copies: u32,
     },
     /// Moves a replica to a node that has no replica of that shard.
     Move {
         shard: u32,
-        /// Selects the source and target nodes, modulo the number of candidates.
+        /// A random number that selects the move's source and target nodes, modulo the number of candidates.
         pick: u64,
     },
     /// Transfers the leadership of a shard.
     TransferLeader {
         shard: u32,
-        /// Selects the target node, modulo the number of candidates.
+        /// A random number that selects the new leader, modulo the number of candidates.
         pick: u64,
     },
     /// Restarts a node with a different build.
@@ -123,10 +123,10 @@ pub enum Operation {
     },
     /// Sets the ingest rate limit of a tenant.
     LimitTenant {
-        /// Bytes per second.
+        /// The tenant's ingest limit, in bytes per second.
         rate: u64,
     },
-    /// Limits the streams per shard for the tenant of the high-cardinality Fluent sender.
+    /// Limits the streams per shard for the tenant of the simulated Fluent client that creates many streams.
     LimitStreams {
         streams: u64,
     },
@@ -166,7 +166,7 @@ pub enum Fault {
     /// A node is lost permanently. The fault waits until every shard can tolerate the loss, and is skipped if that takes too long.
     Lose {
         node: u64,
-        /// Apply the fault immediately, even if it destroys the last replica.
+        /// Whether to destroy the node immediately, even if it holds the last replica of a shard.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         heedless: bool,
     },
@@ -174,19 +174,19 @@ pub enum Fault {
     /// an operator accepts its new data directory.
     Wipe { node: u64 },
     /// A node's data directory is copied, the node keeps running, and the stale copy is later restored over it. The restore waits until
-    /// every peer has recorded a later generation and every shard can tolerate the loss. The node must quarantine the stale copy, and then
-    /// behaves like a wiped node.
+    /// every peer can recognize the copy as stale and every shard can tolerate the loss. The node must quarantine the stale copy, and then
+    /// behaves like a node with an empty disk.
     PutBack {
         node: u64,
-        /// Minimum time between taking and restoring the copy.
+        /// Minimum time between copying the data directory and restoring the copy.
         after_ms: u64,
     },
     /// A node restarts without its WAL, as soon as every shard can tolerate that. It must refuse to start, and then gets an empty disk.
     LoseLog { node: u64 },
     /// A node restarts with a different shard count in its configuration. It must refuse to start.
     OtherShards { node: u64 },
-    /// A second process starts on another host with a stale copy of a node's data directory, once every peer has recorded a later
-    /// generation than the copy's. The second process must exit.
+    /// A second process starts on another host with a stale copy of a node's data directory, once every peer can recognize the copy as
+    /// stale. The second process must exit.
     Clone { node: u64 },
     /// An actor panics.
     Panic {
@@ -206,7 +206,7 @@ pub enum Fault {
     },
     /// Partitions the cluster in two, except for one node that can reach both sides.
     Bridge {
-        /// The node that reaches both sides.
+        /// The node that can reach both sides of the partition.
         node: u64,
         for_ms: u64,
     },
@@ -216,7 +216,7 @@ pub enum Fault {
         drop: u32,
         /// Frames duplicated, per thousand.
         repeat: u32,
-        /// Maximum delay.
+        /// Maximum delay of a network frame.
         delay_ms: u64,
         for_ms: u64,
     },
@@ -235,13 +235,13 @@ pub enum Fault {
     FlipBit {
         node: u64,
         file: FileKind,
-        /// Position in thousandths of the file length. Also selects the file among those of its kind.
+        /// Position of the flipped bit, in thousandths of the file length. Also selects the file among those of its kind.
         place: u32,
     },
     /// The wall clock of a node jumps.
     ClockJump {
         node: u64,
-        /// Negative values move the clock backwards.
+        /// The size of the clock jump. Negative values move the clock backwards.
         by_ms: i64,
     },
 }
@@ -265,33 +265,33 @@ pub struct Knobs {
     pub election_ticks: usize,
     /// Ticks between a leader's heartbeats.
     pub heartbeat_ticks: usize,
-    /// Maximum entry bytes in one append.
+    /// Maximum bytes of entries in one Raft append message.
     pub append_bytes_max: u64,
     /// Maximum appends in flight to one follower.
     pub inflight_appends_max: usize,
-    /// Maximum entry bytes in one `Apply`.
+    /// Maximum bytes of committed Raft entries passed to the state machine at once.
     pub apply_bytes_max: u64,
-    /// Maximum uncompressed bytes in one part of a request.
+    /// Maximum uncompressed bytes in one part (a batch of a request's records for one shard).
     pub part_bytes: usize,
-    /// Maximum bytes of sub-batches that an ingester puts in one entry.
+    /// Maximum bytes of record batches that an ingest worker puts in one Raft entry.
     pub entry_bytes: usize,
-    /// Maximum unacknowledged entries per ingester and shard.
+    /// Maximum unacknowledged Raft entries per ingest worker and shard.
     pub entries_in_flight: usize,
     /// Maximum bytes in one group commit.
     pub group_bytes: usize,
     /// Size of a WAL file.
     pub wal_segment_bytes: u64,
-    /// Total uncompressed size of a node's heads above which the largest is sealed.
+    /// Total uncompressed size of a node's in-memory records (heads) above which the largest head is written to a segment.
     pub head_bytes_max: u64,
-    /// Age at which a head is sealed regardless of its size.
+    /// Age at which a shard's in-memory records are written to a segment, regardless of their size.
     pub head_age_ms: u64,
-    /// Maximum bulk bytes in flight on one link.
+    /// Maximum unacknowledged bytes of bulk (low-priority) traffic from one node to another.
     pub link_credit_bytes: usize,
-    /// Restarts of an actor per minute before it is marked `down`.
+    /// Restarts of an actor per minute before its supervisor gives up and marks it `down`.
     pub restart_intensity: u32,
-    /// How long an actor stays `down`.
+    /// How long an actor that crashed too often stays stopped before its supervisor tries again.
     pub down_ms: u64,
-    /// Ingesters per node.
+    /// Number of ingest workers per node.
     pub workers: usize,
     /// Minimum and maximum network latency.
     pub latency_us: (u64, u64),
@@ -299,9 +299,9 @@ pub struct Knobs {
     pub disk_us: (u64, u64),
     /// Maximum skew of a node's wall clock.
     pub skew_ms: u64,
-    /// Number of concurrent writers.
+    /// Number of concurrent writing clients.
     pub clients: u32,
-    /// Streams per writer.
+    /// Number of log streams per writing client.
     pub streams: u32,
     /// Approximate uncompressed size of one request.
     pub request_bytes: usize,
@@ -310,16 +310,16 @@ pub struct Knobs {
     /// Settings of the LogQL query client. `None` disables it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asking: Option<QueryKnobs>,
-    /// Idle sealing and compaction settings. `None` uses the production defaults.
+    /// Settings for sealing idle shards and compacting segments. `None` uses the production defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub merging: Option<CompactionKnobs>,
     /// Slow clients and reduced memory limits. `None` disables both.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub burden: Option<SlowClientKnobs>,
-    /// Protocols of the first writers. The remaining writers use Loki JSON and the native format.
+    /// Ingest protocols of the first writing clients, one each. The remaining clients use Loki JSON and the native format.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dialects: Vec<WireProtocol>,
-    /// Settings of the stream protocol senders. `None` disables them.
+    /// Settings of the clients that send logs over long-lived connections, such as syslog and Fluent. `None` disables them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub senders: Option<SenderKnobs>,
     /// Blocks fetched by followers that are corrupted or contain wrong records, per thousand.
@@ -327,7 +327,7 @@ pub struct Knobs {
     pub spoiled_blocks: u64,
 }
 
-/// Settings of the stream protocol senders.
+/// Settings of the clients that send logs over long-lived connections, such as syslog and Fluent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SenderKnobs {
@@ -349,13 +349,13 @@ pub struct SlowClientKnobs {
     pub queries_bytes: u64,
 }
 
-/// Idle sealing and compaction settings.
+/// Settings for sealing idle shards and compacting segments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CompactionKnobs {
-    /// How long a head must be idle before it is sealed.
+    /// How long a shard must receive no writes before its in-memory records are written to a segment.
     pub rest_ms: u64,
-    /// Minimum uncompressed size for sealing an idle head.
+    /// Minimum uncompressed size of an idle shard's in-memory records for them to be written to a segment.
     pub rest_bytes: u64,
     /// Uncompressed size of a segment after its first compaction.
     pub first_bytes: u64,
@@ -375,12 +375,12 @@ pub struct QueryKnobs {
     pub at_rest: u32,
 }
 
-/// The result of a run.
+/// The result of a simulation run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RunReport {
     /// One message per violated invariant. Empty if the run passed.
     pub violations: Vec<String>,
-    /// The digest of the whole trace.
+    /// A hash of the run's whole event trace.
     pub digest: u64,
     /// Number of lines in the trace.
     pub lines: u64,

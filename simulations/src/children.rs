@@ -1,4 +1,4 @@
-//! Runs cases in parallel, each in a child process of this binary.
+//! Runs simulation cases in parallel, each in a child process of this binary.
 //!
 //! Each child has a wall-clock timeout, and only the end of its stderr is kept.
 
@@ -18,7 +18,7 @@ use crate::outcome::RunOutput;
 
 /// How much of the end of a child's stderr to keep.
 const STDERR_BYTES_MAX: usize = 16 << 10;
-/// Default timeout. A run takes seconds, or up to about a minute in a debug build on a busy host.
+/// Default timeout for a child process. A simulation run takes seconds, or up to about a minute in a debug build on a busy host.
 const DEFAULT_TIMEOUT_SECONDS: u64 = 300;
 /// Clock ticks per second in /proc. Linux fixes this at 100.
 const CLOCK_TICKS: u64 = 100;
@@ -119,19 +119,19 @@ pub(crate) enum ChildExit {
     /// The child exited without a report.
     Died {
         status: String,
-        /// The end of its stderr.
+        /// The end of the child process's stderr.
         errors: String,
     },
     /// The child timed out and was killed.
     Hung {
         /// The timeout, in seconds.
         after: u64,
-        /// The end of its stderr.
+        /// The end of the child process's stderr.
         errors: String,
     },
 }
 
-/// The classification of a child's result.
+/// Whether a simulation run in a child process passed, or how it failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RunStatus {
     /// No invariant was violated.

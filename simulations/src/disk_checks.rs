@@ -33,7 +33,8 @@ pub fn verify_snapshot_files(disk: &LossyDisk, shard: &str) -> Option<String> {
     })
 }
 
-/// Returns true if every other member has durably recorded a later generation of `node` than the one in `copy`.
+/// Returns true if every other member can recognize `copy` as a stale copy of `node`'s data directory, because it has durably recorded a
+/// later value of the directory's generation counter.
 pub fn is_outdated(copy: &LossyDisk, node: &Node, nodes: &[Arc<Node>]) -> bool {
     let (Some(data_dir), Some(copied)) = (node.data_dir_id(), durable_generations(copy)) else { return false };
     let cluster = membership::latest(nodes);
@@ -44,7 +45,7 @@ pub fn is_outdated(copy: &LossyDisk, node: &Node, nodes: &[Arc<Node>]) -> bool {
     })
 }
 
-/// Returns the generations that a node would recover if it crashed now.
+/// Returns the data directory generation counters, which detect stale copies, that a node would recover if it crashed now.
 fn durable_generations(disk: &LossyDisk) -> Option<Generations> {
     let mut registry = Registry::open(&(Arc::new(disk.crash_image(0, "meta.redb")) as _)).ok()?;
     StoredGenerations::read(&mut registry).ok().map(|stored| stored.ages)

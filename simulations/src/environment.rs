@@ -14,14 +14,14 @@ use tokio::time::{Instant, sleep};
 use crate::node::SimIncarnation;
 use crate::observe::Observer;
 
-/// The true time at the start of a run: 2026-01-01, in nanoseconds since the Unix epoch.
+/// The simulated time at the start of a run, without clock skew: 2026-01-01, in nanoseconds since the Unix epoch.
 pub const EPOCH: i64 = 1_767_225_600 * 1_000_000_000;
 
 /// A node's wall clock. It persists across restarts.
 #[derive(Debug)]
 pub struct SimClock {
     start: Instant,
-    /// Nanoseconds ahead of the true time.
+    /// This clock's skew: nanoseconds ahead of the simulation's true time.
     ahead: AtomicI64,
 }
 
@@ -65,7 +65,7 @@ pub struct WorkLatency {
     rng: Mutex<SeededRng>,
     /// Minimum and maximum duration of one job, in microseconds.
     work_us: (u64, u64),
-    /// Slowdown multiplier.
+    /// Multiplies the duration of every job, to simulate a slow disk.
     factor: AtomicU64,
 }
 
@@ -74,7 +74,7 @@ impl WorkLatency {
         Self { rng: Mutex::new(SeededRng::new(seed)), work_us, factor: AtomicU64::new(1) }
     }
 
-    /// Sets the slowdown multiplier.
+    /// Makes all blocking work take `factor` times as long.
     pub fn set_slowdown(&self, factor: u64) {
         self.factor.store(factor.max(1), Ordering::Relaxed);
     }
@@ -86,14 +86,14 @@ impl WorkLatency {
     }
 }
 
-/// The thread pools of one incarnation. A job sleeps for a random virtual duration and then runs instantly.
+/// The simulated thread pools of one node process. A job sleeps for a random virtual duration and then runs instantly.
 #[derive(Debug)]
 pub struct SimThreads {
     pub incarnation: Arc<SimIncarnation>,
     pub latency: Arc<WorkLatency>,
     /// The node's disk, which may lose power during a job.
     pub disk: LossyDisk,
-    /// The reported number of worker threads.
+    /// The number of worker threads that the node is told it has.
     pub workers: usize,
     /// Stops the node if the WAL thread panics.
     pub halt: Arc<SimHalt>,
@@ -122,10 +122,10 @@ impl Blocking for SimThreads {
     }
 }
 
-/// Simulates process exit by ending one incarnation.
+/// Simulates the exit of a node's process, without exiting the simulation.
 pub struct SimHalt {
     pub incarnation: Arc<SimIncarnation>,
-    /// If the disk has lost power, the exit counts as a power loss.
+    /// The node's disk. If it has lost power, the exit counts as a power loss.
     pub disk: LossyDisk,
     pub observed: Arc<Observer>,
 }

@@ -1,4 +1,4 @@
-//! Formats and saves failed cases, with everything needed to reproduce them.
+//! Formats and saves failed simulation cases, with everything needed to reproduce them.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -44,7 +44,7 @@ pub(crate) fn describe(case: &Case, ending: &ChildExit, again: &str) -> String {
     text
 }
 
-/// Returns the first violation, or why there is no report.
+/// Returns the first invariant violation of a run, or why its process produced no report.
 pub(crate) fn first_violation(ending: &ChildExit) -> String {
     match ending {
         ChildExit::Finished(outcome) => outcome.report.violations.first().cloned().unwrap_or_default(),
@@ -59,7 +59,7 @@ pub(crate) fn run_command(case: &Case) -> String {
     format!("{} run --seed {} --nodes {}{mutant}", cargo_run(), case.seed, case.nodes)
 }
 
-/// Returns the command that replays a plan.
+/// Returns the command that replays a saved simulation case.
 pub(crate) fn replay_command(path: &Path) -> String {
     format!("{} replay {}", cargo_run(), path.display())
 }

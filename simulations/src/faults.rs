@@ -30,7 +30,7 @@ pub struct FaultInjector {
     /// Network conditions when no fault is active.
     pub baseline_conditions: NetworkConditions,
     pub observed: Arc<Observer>,
-    /// Duplicate processes started by `Fault::Clone`.
+    /// Processes started by `Fault::Clone`, each on a stale copy of a running node's data directory.
     pub duplicates: Mutex<Vec<Arc<Node>>>,
 }
 
@@ -86,7 +86,7 @@ impl FaultInjector {
         self.duplicates.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Injects a fault. A fault with a precondition waits until `end` at the latest.
+    /// Injects a fault. A fault that must wait until the cluster can tolerate it is skipped if that does not happen by `end`.
     fn inject(self: &Arc<Self>, fault: Fault, end: Instant) {
         match fault {
             Fault::Crash { node, down_ms } => {
@@ -189,7 +189,7 @@ impl FaultInjector {
         tokio::spawn(twin.run());
     }
 
-    /// Calls `inject` once the node's loss is tolerable and `is_due` returns true. Skips the fault if that takes too long.
+    /// Calls `inject` once every Raft group can tolerate losing the node and `is_due` returns true. Skips the fault if that takes too long.
     fn inject_when(
         self: &Arc<Self>,
         node: Arc<Node>,

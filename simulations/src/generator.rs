@@ -1,6 +1,6 @@
-//! Generates a case from a seed: knobs, faults and operator actions.
+//! Generates a simulation case from a seed: tuning parameters, faults and operator actions.
 //!
-//! Each use of randomness has its own stream, derived from the seed and a name, so adding a random choice to one stream does not affect the
+//! Each use of randomness has its own generator, derived from the seed and a name, so adding a random choice to one does not affect the
 //! others. A seed produces the same case on every host, but only while this module is unchanged. Save a case to a file to keep it longer.
 
 mod access;
@@ -40,7 +40,7 @@ pub fn generate_case(seed: u64, nodes: u64) -> Case {
     Case { seed, nodes, membership, knobs, busy_ms, faults, operations, upgrades, mutant: None }
 }
 
-/// Returns the seed's random stream with the given name.
+/// Returns a random generator derived from a seed and a name. Different names give independent generators.
 pub fn stream(seed: u64, name: &str) -> SeededRng {
     SeededRng::new(xxh3_64_with_seed(name.as_bytes(), seed))
 }

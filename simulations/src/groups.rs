@@ -20,7 +20,7 @@ pub struct Configuration {
     pub learners: BTreeSet<u64>,
 }
 
-/// Returns true if a reported move reason means rehoming.
+/// Returns true if a replica move's reported reason is rehoming: rebuilding a dead node's replica on another node.
 fn is_rehoming(why: &str) -> bool {
     why == "rehome" || why == "given-up"
 }
@@ -56,7 +56,7 @@ impl GroupChecker {
         self.node_data_dirs.insert(node, data_dir);
     }
 
-    /// Records that a node is not a member, until [`GroupChecker::node_admitted`] is called.
+    /// Records that a node is not a cluster member, until [`GroupChecker::node_admitted`] is called.
     pub fn non_member(&mut self, node: u64, now: Duration) {
         self.non_member.insert(node, now);
     }
@@ -66,8 +66,8 @@ impl GroupChecker {
         self.non_member.remove(&node);
     }
 
-    /// Returns a violation if the node participates in a group without being a member. Events at the instant of leaving are ignored,
-    /// because they come from the incarnation that is stopping.
+    /// Returns a violation if the node participates in a Raft group without being a cluster member. Events at the instant of leaving are
+    /// ignored, because they come from the process that is stopping.
     pub fn check_participation(&self, node: u64, shard: &str, now: Duration) -> Option<String> {
         let outside = self.non_member.get(&node).is_some_and(|since| *since < now);
         outside.then(|| format!("outside: node {node} participates in {shard}, but was never added to the cluster"))
@@ -160,12 +160,13 @@ impl GroupChecker {
         self.faults.push((from, until));
     }
 
-    /// Records the start of a move.
+    /// Records the start of a replica move.
     pub fn move_started(&mut self, id: u64, why: &str, now: Duration) {
         self.moves.entry(id).or_insert(Move { began: now, rehomes: is_rehoming(why), finished: false });
     }
 
-    /// Records the completion of a move. Returns the coverage counters to increment and any violation. Only the first report counts.
+    /// Records the completion of a replica move. Returns the coverage counters to increment and any violation. Only the first report
+    /// counts.
     pub fn move_completed(&mut self, id: u64, shard: &str, now: Duration) -> (Vec<&'static str>, Option<String>) {
         let joint = self.is_joint(shard);
         let Some(over) = self.moves.get_mut(&id).filter(|under_way| !under_way.finished) else {
@@ -185,7 +186,7 @@ impl GroupChecker {
         (rare, wrong)
     }
 
-    /// Records the cancellation of a move. Returns true for the first report.
+    /// Records the cancellation of a replica move. Returns true if it had not been reported before.
     pub fn move_cancelled(&mut self, id: u64) -> bool {
         let news = self.moves.get_mut(&id).filter(|under_way| !under_way.finished);
         news.map(|under_way| under_way.finished = true).is_some()
@@ -209,7 +210,7 @@ impl GroupChecker {
         }
     }
 
-    /// Records that a node participates in a group. Returns true the first time.
+    /// Records that a node participates in a Raft group. Returns true on the first call for that node.
     pub fn joined(&mut self, node: u64) -> bool {
         self.reported.insert((node, "joined"))
     }

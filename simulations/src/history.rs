@@ -33,11 +33,12 @@ use std::fmt;
 
 use millpond::id::{NodeId, Offset, ShardId};
 
-/// The bit set in the id of a record that was not sent by an append in this history. Such a record occupies an offset, and all replicas and
-/// reads must agree on it. Tails do not return it, and the sender ledger checks whether it should be stored.
+/// The bit set in the id of a record whose write is not recorded in the history, such as one sent over a syslog connection. Such a record
+/// occupies an offset, and all replicas and reads must agree on it. Tails do not return it, and `SenderLedger` checks whether it should be
+/// stored.
 pub const EXTERNAL_ID_BIT: u64 = 1 << 63;
 
-/// A position in the global event order, starting at 1. A call is identified by its start event.
+/// A logical timestamp that orders the starts and responses of all client calls, starting at 1. A call is identified by its start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Event(pub u64);
 
@@ -61,11 +62,11 @@ pub enum AppendResult {
 /// A record in an append request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SentRecord {
-    /// Unique within the run.
+    /// The record's id, unique within the simulation run.
     pub id: u64,
     /// A digest of the record's bytes.
     pub digest: u64,
-    /// Identifies the label set within the run.
+    /// Identifies the record's stream (label set) within the simulation run.
     pub stream: u64,
     /// The shard that must store the record, if known.
     pub shard: Option<ShardId>,
@@ -179,7 +180,7 @@ impl History {
 
     /// Records the final outcome of an append. Retries are not recorded, because they reuse the idempotency key.
     ///
-    /// Panics if `call` is not an open append.
+    /// Panics if `call` is not an append in progress.
     pub fn end_append(&mut self, call: Event, outcome: AppendResult) {
         let at = self.next();
         end(&mut self.appends, call, at, outcome);
@@ -212,9 +213,9 @@ impl History {
         begin(&mut self.searches, at, id)
     }
 
-    /// Records how many times a search found its record. Leave the search open if it failed or was partial.
+    /// Records how many times a search found its record. Do not call this if the search failed or was partial.
     ///
-    /// Panics if `call` is not an open search.
+    /// Panics if `call` is not a search in progress.
     pub fn end_search(&mut self, call: Event, found: u64) {
         let at = self.next();
         end(&mut self.searches, call, at, found);
@@ -227,23 +228,23 @@ impl History {
     }
 
     /// Records the matching records that a query returned and those it omitted. Records that the limit may have cut off are in neither
-    /// list. Leave the query open if it failed or was partial.
+    /// list. Do not call this if the query failed or was partial.
     ///
-    /// Panics if `call` is not an open query.
+    /// Panics if `call` is not a query in progress.
     pub fn end_query(&mut self, call: Event, found: Vec<u64>, missed: Vec<u64>) {
         let at = self.next();
         end(&mut self.queries, call, at, QueryMatches { found, missed });
     }
 
-    /// Records the start of a count of one producer's records across all shards.
+    /// Records the start of a query that counts one writing client's records across all shards.
     pub fn begin_count(&mut self, producer: u64) -> Event {
         let at = self.next();
         begin(&mut self.counts, at, producer)
     }
 
-    /// Records the result of a count. Leave the count open if it failed or was partial.
+    /// Records the result of a count query. Do not call this if the query failed or was partial.
     ///
-    /// Panics if `call` is not an open count.
+    /// Panics if `call` is not a count query in progress.
     pub fn end_count(&mut self, call: Event, count: u64) {
         let at = self.next();
         end(&mut self.counts, call, at, count);
@@ -281,9 +282,9 @@ impl History {
         known.wanted = Some(wanted);
     }
 
-    /// Records a replica's content after convergence, in stored order.
+    /// Records a replica's records at the end of the run, in stored order.
     ///
-    /// Panics if it was already recorded.
+    /// Panics if they were already recorded.
     pub fn final_content(&mut self, node: NodeId, shard: ShardId, records: Vec<StoredRecord>) {
         let earlier = self.contents.entry(shard).or_default().insert(node, records);
         assert!(earlier.is_none(), "the content of {shard} on node {node} was already recorded");
@@ -315,8 +316,8 @@ fn end<Q, A>(calls: &mut Calls<Q, A>, call: Event, at: Event, answer: A) {
     open.unwrap_or_else(|| panic!("the call at {call} is not open")).response = Some((at, answer));
 }
 
-/// Checks a history against all rules. Each violation message starts with the name of its rule. Only the first few violations per rule are
-/// returned, followed by a count of the rest.
+/// Checks the recorded client calls against all consistency rules. Each violation message starts with the name of its rule. Only the first
+/// few violations per rule are returned, followed by a count of the rest.
 pub fn check(history: &History) -> Vec<String> {
     checker::check(history)
 }

@@ -55,7 +55,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    // Freeze before anything can read a clock or get random bytes. The real seed is set after parsing the command line.
+    // Make clocks and randomness deterministic before anything uses them. The real seed is set after parsing the command line.
     if std::env::args_os().nth(1).is_some_and(|command| command == "run" || command == "replay") {
         millpond_shim::freeze(0);
     }

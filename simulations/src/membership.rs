@@ -13,7 +13,8 @@ use millpond::placement::{MemberState, Placement};
 
 use crate::node::{DesiredState, Node};
 
-/// Returns the newest metadata state that any incarnation of any node has applied. It includes everything that a node has acted on.
+/// Returns the newest cluster metadata that any node has ever applied, even before a restart. It includes everything that a node has acted
+/// on.
 pub fn latest(nodes: &[Arc<Node>]) -> Arc<ClusterState> {
     let known = nodes.iter().map(|node| node.latest_cluster());
     known.max_by_key(|cluster| cluster.applied()).unwrap_or_default()
@@ -51,7 +52,7 @@ fn groups(cluster: &ClusterState) -> impl Iterator<Item = &Placement> {
     cluster.shards().shards.iter().chain(cluster.placement(ShardId::METADATA))
 }
 
-/// Returns true if a shard has an intact replica placed on this member.
+/// Returns true if the cluster metadata places a replica of the shard on this member, and that replica is not marked as lost.
 pub fn has_replica(cluster: &ClusterState, node: &Node, shard: ShardId) -> bool {
     let placed = cluster.placement(shard).and_then(|placement| placement.replicas.get(&node.id));
     state(cluster, node).is_some() && placed.is_some_and(|replica| !cluster.lost().contains(replica))
@@ -83,7 +84,7 @@ pub fn placement_problem(cluster: &ClusterState, nodes: &[Arc<Node>]) -> Option<
         if let (Some(bad), Some((good, _))) = (lacking, candidate) {
             return Some(format!("{shard} has a replica on node {bad} that should have moved to node {good}"));
         }
-        // The placer chooses the number of metadata voters.
+        // The metadata group's size is chosen automatically, so it need not equal the replication factor.
         let wanted = cluster.replication_factor() as usize;
         if shard == ShardId::METADATA || replica_count == wanted || replica_count < wanted && candidate.is_none() {
             return None;

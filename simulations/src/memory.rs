@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use crate::node::Node;
 use crate::observe::Observer;
 
-/// Polling interval, in virtual time.
+/// Interval between checks of the nodes' memory use, in virtual time.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time for a query's cancellation to reach other nodes. A failed query returns before they learn of it.
 const CANCELLATION_DELAY: Duration = Duration::from_millis(500);

@@ -10,7 +10,7 @@ use millpond::storage::wal::RaftLogOp;
 /// Identifies one Raft log in the WAL.
 pub type RaftLogId = (ShardId, ReplicaId);
 
-/// An atomic change to a Raft log. A crash may preserve any prefix of the steps.
+/// An atomic change to a Raft log. A crash may preserve any prefix of the unflushed changes.
 #[derive(Clone)]
 pub enum Step {
     HardState(HardState),

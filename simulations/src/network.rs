@@ -1,5 +1,5 @@
-//! The simulated network. It delays, drops, duplicates and reorders frames using its own random stream, and supports partitions. Frames are
-//! opaque here; `block_corruption` corrupts their contents.
+//! The simulated network. It delays, drops, duplicates and reorders frames using its own random generator, and supports partitions. Frames
+//! are opaque here; `block_corruption` corrupts their contents.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -41,9 +41,9 @@ struct State {
     endpoints: BTreeMap<NodeId, Endpoint>,
     /// Processes that were replaced by another process of the same node. They keep trying to connect.
     displaced: BTreeMap<NodeId, Endpoint>,
-    /// The latest arrival time in each direction.
+    /// The latest scheduled frame arrival per (sender, receiver), used to keep frames in order.
     last_arrival: BTreeMap<(NodeId, NodeId), Instant>,
-    /// Number of active faults that block each direction.
+    /// Number of active faults that block traffic, per (sender, receiver).
     cuts: BTreeMap<(NodeId, NodeId), u32>,
 }
 
@@ -84,7 +84,8 @@ impl Network {
         }
     }
 
-    /// Handles a duplicate process of a node. As in the real transport, each peer probes the process that it is already connected to.
+    /// Connects a second process with the same node id. As in the real transport, each peer probes the process that it is already connected
+    /// to, and rejects the new one if that responds.
     async fn attach_duplicate(self, incarnation: Arc<SimIncarnation>, links: Links) {
         while incarnation.is_alive() {
             let ends = self.state().endpoints.clone();
@@ -155,7 +156,7 @@ impl Network {
         self.state().conditions = conditions;
     }
 
-    /// Blocks these directions until [`Network::heal`] has been called once for each `cut`.
+    /// Blocks traffic for these (sender, receiver) pairs until [`Network::heal`] has been called once for each `cut`.
     pub fn cut(&self, directions: &[(NodeId, NodeId)]) {
         let mut state = self.state();
         for direction in directions {
@@ -163,7 +164,7 @@ impl Network {
         }
     }
 
-    /// Reverts one [`Network::cut`].
+    /// Unblocks traffic for these (sender, receiver) pairs, reverting one [`Network::cut`].
     pub fn heal(&self, directions: &[(NodeId, NodeId)]) {
         let mut state = self.state();
         for direction in directions {
@@ -178,7 +179,7 @@ impl Network {
         self.state().cuts.clear();
     }
 
-    /// Returns the link through which an incarnation sends frames.
+    /// Returns the link through which a node's process sends frames.
     pub fn port(&self, incarnation: &Arc<SimIncarnation>) -> Arc<dyn PeerLink> {
         Arc::new(Port { incarnation: Arc::clone(incarnation), network: self.clone() })
     }

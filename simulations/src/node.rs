@@ -32,7 +32,7 @@ const RESTART_DELAY: Duration = Duration::from_millis(500);
 /// A node that is not ready after this time no longer counts as recovering.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Why an incarnation stopped.
+/// Why a simulated node's process stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StopReason {
     /// The process was killed, but the host kept running.
@@ -45,7 +45,7 @@ pub enum StopReason {
     RootEnded(String),
 }
 
-/// One incarnation of a node. Once it has ended, its remaining tasks can no longer affect the simulation.
+/// One run of a simulated node's process, from start to exit. Once it has ended, its remaining tasks can no longer affect the simulation.
 #[derive(Debug)]
 pub struct SimIncarnation {
     pub node: NodeId,
@@ -63,7 +63,7 @@ impl SimIncarnation {
         self.alive.load(Ordering::Relaxed)
     }
 
-    /// Ends the incarnation. Only the first reason is kept.
+    /// Stops this simulated process. If called more than once, only the first reason is kept.
     pub fn end(&self, ending: StopReason) {
         if self.alive.swap(false, Ordering::Relaxed) {
             *self.ending.lock().unwrap_or_else(PoisonError::into_inner) = Some(ending);
@@ -71,7 +71,7 @@ impl SimIncarnation {
         }
     }
 
-    /// Waits until the incarnation has ended.
+    /// Waits until this simulated process has stopped.
     pub async fn ended(&self) {
         let ended = self.ended.notified();
         if self.is_alive() {
@@ -95,7 +95,7 @@ pub struct RunningNode {
     pub queries: QueryAdmission,
 }
 
-/// The desired state of a node.
+/// Whether the simulation wants a node to be running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DesiredState {
     /// The node is running or will restart.
@@ -112,7 +112,7 @@ struct State {
     desired_state: DesiredState,
     /// The id of the data directory, once initialized.
     data_dir_id: Option<DataDirId>,
-    /// The newest cluster state applied by earlier incarnations.
+    /// The newest cluster state that the node applied before its last restart.
     latest_cluster: Arc<ClusterState>,
     /// The node is being removed from the cluster, so it may exit.
     removal_expected: bool,
@@ -127,11 +127,11 @@ struct State {
     damaged: bool,
     /// The node runs a build that only supports the previous cluster version.
     older: bool,
-    /// The data directory has lost data, so the node must not keep running with it.
+    /// The data directory is a stale copy or lacks its WAL, so the node must not keep running with it.
     has_lost_data: bool,
-    /// The next incarnation starts without a WAL.
+    /// The node's next start finds no WAL.
     wal_lost: bool,
-    /// The next incarnation starts with a different shard count in its configuration.
+    /// The node's next start has a different shard count in its configuration.
     other_shards: bool,
     /// This is a duplicate process that runs on a copy of the node's data directory.
     is_duplicate: bool,
@@ -234,12 +234,12 @@ impl Node {
         state.data_dir_id.filter(|_| !state.has_lost_data)
     }
 
-    /// Returns true if the data directory has lost data, so the node must not keep running with it.
+    /// Returns true if the data directory is a stale copy or lacks its WAL, so the node must not keep running with it.
     pub fn has_lost_data(&self) -> bool {
         self.state().has_lost_data
     }
 
-    /// Returns the newest cluster state that any incarnation has applied.
+    /// Returns the newest cluster state that this node has applied, including before restarts.
     pub fn latest_cluster(&self) -> Arc<ClusterState> {
         let state = self.state();
         let now = state.up.as_ref().map(|up| Arc::clone(&up.context.state.cluster().borrow()));
@@ -268,7 +268,7 @@ impl Node {
         self.state().disk.clone()
     }
 
-    /// Stops the current incarnation. The node restarts after `down`.
+    /// Stops the node's process. The node restarts after `down`.
     pub fn end(&self, ending: StopReason, down: Duration) {
         let up = {
             let mut state = self.state();
@@ -307,7 +307,7 @@ impl Node {
         state.disk.fail_sync_after(operations);
     }
 
-    /// Allows the node to exit, because a panic is being injected into a critical actor.
+    /// Allows the node to exit without that being a violation, because a panic is being injected into an actor that it cannot run without.
     pub fn expect_exit(&self) {
         self.state().panics = true;
     }
@@ -371,7 +371,7 @@ impl Node {
         self.end(StopReason::Killed, RESTART_DELAY);
     }
 
-    /// Creates a duplicate process on a copy of the disk. The duplicate must exit.
+    /// Creates a second process with this node's id, on a copy of its disk. The cluster must make that process exit.
     pub fn duplicate(&self, copy: LossyDisk) -> Arc<Self> {
         let state = State {
             is_duplicate: true,
@@ -491,7 +491,7 @@ impl Node {
             }
             StopReason::RootEnded(why) => {
                 state.disk.kill();
-                // Actors write the registry, so their supervisors give up after a disk failure.
+                // Actors write to the node's on-disk registry, so a failed sync can crash them until their supervisors give up.
                 if !state.panics && !sync_failed {
                     drop(state);
                     self.observed.violation(format_args!(

@@ -19,7 +19,7 @@ use crate::trace::Trace;
 
 /// Maximum number of violations reported per run.
 const VIOLATIONS_MAX: usize = 20;
-/// Names of the coverage counters: rare events that a sweep should reach at least once.
+/// Names of the coverage counters. Each counts a rare event that should occur at least once when many seeds are run.
 pub const COVERAGE_COUNTERS: &[&str] = &[
     "acknowledged batch sent again",
     "acknowledgement withheld",
@@ -106,7 +106,7 @@ struct State {
     groups: GroupChecker,
     disks: BTreeMap<u64, LossyDisk>,
     damaged: BTreeSet<u64>,
-    /// Nodes that are not initial members of the cluster.
+    /// Spare nodes, which are not initial members of the cluster.
     spares: BTreeSet<u64>,
 }
 
@@ -140,7 +140,7 @@ impl Observer {
         self.state().violations.is_empty()
     }
 
-    /// Increments a coverage counter.
+    /// Increments a coverage counter, which records that the run reached a rare event.
     pub fn saw(&self, counter: &'static str) {
         *self.state().seen.get_mut(counter).expect("every coverage counter is listed in the table of counters") += 1;
     }
@@ -179,7 +179,7 @@ impl Observer {
         self.state().damaged.insert(node.0);
     }
 
-    /// Records that an incarnation stopped.
+    /// Records that a node's process stopped.
     pub fn node_stopped(&self, node: NodeId) {
         if self.state().groups.any_joint() {
             self.trace.line(format_args!("n{node} stopped during a membership change"));
@@ -226,7 +226,7 @@ impl Observer {
         (state.violations.clone(), seen)
     }
 
-    /// Matches on the event's `name:`, so that log messages can be reworded freely.
+    /// Checks or counts a `tracing` event from a node. Matches on the event's `name:`, so that log messages can be reworded freely.
     fn event(&self, name: &str, fields: &EventFields) {
         match name {
             "entry_applied" => self.entry_applied(fields),
@@ -306,7 +306,7 @@ impl Observer {
     }
 }
 
-/// Membership and move events.
+/// Handlers for Raft membership changes and replica moves.
 impl Observer {
     fn report_if_any(&self, wrong: Option<String>) {
         if let Some(wrong) = wrong {
@@ -416,7 +416,7 @@ impl EventFields {
         text.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse().ok()).collect()
     }
 
-    /// Parses a Raft configuration from the fields.
+    /// Parses a Raft configuration from the event's `voters`, `outgoing` and `learners` fields.
     fn configuration(&self) -> Configuration {
         Configuration {
             voters: self.numbers("voters"),

@@ -31,7 +31,7 @@ const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay between two attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 
-/// Performs the operations of a case.
+/// Performs the operator actions of a simulation run, such as adding or draining nodes.
 pub struct Operators {
     /// All nodes, with the spares last.
     pub nodes: Vec<Arc<Node>>,
@@ -50,7 +50,7 @@ enum Attempt {
     Retry(String),
 }
 
-/// Performs all operations of a case. Dropping the future abandons the unfinished ones.
+/// Performs all operator actions of a simulation run, each at its scheduled time. Dropping the future abandons the unfinished ones.
 pub async fn run_operations(operators: Arc<Operators>, case: &Case) {
     let start = Instant::now();
     let mut under_way = JoinSet::new();
@@ -126,7 +126,8 @@ impl Operators {
             }
         };
         match command {
-            // The HTTP routes make the same check, because a node on the previous build would not understand the command.
+            // Wait for the cluster version that the command needs, as the HTTP routes do, because a node on the previous build would not
+            // understand it.
             Ok(command)
                 if command.min_cluster_version() > cluster.version()
                     && !matches!(command, ClusterCommand::RaiseLevel { .. }) =>
@@ -171,7 +172,8 @@ impl Operators {
         }
     }
 
-    /// Decides from the view of the selected node, as the HTTP route does. Waits until that node knows of every downgraded node.
+    /// Returns the command that raises the cluster version, if the member chosen for this attempt sees no node that blocks the upgrade.
+    /// Also waits until that member knows of every downgraded node.
     fn finish_upgrade(&self, attempt_number: usize) -> Result<ClusterCommand, Attempt> {
         let again = |why: &str| Attempt::Retry(why.to_owned());
         let ups: Vec<RunningNode> = self.nodes.iter().filter_map(|node| node.up()).filter(is_member).collect();
@@ -212,7 +214,7 @@ impl Operators {
         Ok(ClusterCommand::AddNode { node: node.id, store: data_dir, address: settings.peer.as_str().to_owned(), zone })
     }
 
-    /// Returns the command only if the node's data directory differs from the one that the cluster has recorded.
+    /// Returns the command that accepts a node's new data directory, if it differs from the one that the cluster has recorded.
     fn replace(&self, cluster: &ClusterState, id: u64) -> Result<ClusterCommand, Attempt> {
         let node = self.node(id)?;
         let data_dir =

@@ -13,21 +13,23 @@ use crate::trace_file::TraceFile;
 /// Stack size of the simulation thread. Debug builds need a deep stack.
 const STACK_BYTES: usize = 64 << 20;
 
-/// A case and its report.
+/// A simulation's input and its result, as a child process prints them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RunOutput {
     pub(crate) case: Case,
     pub(crate) report: RunReport,
-    /// Number of `getrandom` calls that bypassed the simulation's random streams.
+    /// Number of `getrandom` calls that bypassed the simulation's seeded random generators.
     pub(crate) random_calls: u64,
     /// Number of clock reads that bypassed the simulation's clocks.
     pub(crate) clock_calls: u64,
 }
 
-/// Runs a case, optionally writing its trace to a file. The process must be frozen and must not have run another case.
+/// Runs a simulation case, optionally writing its trace to a file. The process must have called `millpond_shim::freeze`, and must not have
+/// run another case.
 ///
 /// # Errors
-/// Fails if the shim is not active or the trace cannot be written. A panic in the simulation is reported as a violation instead.
+/// Fails if the libc clock and random overrides are not active or the trace cannot be written. A panic in the simulation is reported as a
+/// violation instead.
 pub(crate) fn run_case(case: Case, trace: Option<&Path>) -> Result<RunOutput> {
     ensure!(millpond_shim::is_active(), "the shim does not control this process's clocks and randomness");
     let trace = trace.map(TraceFile::create).transpose()?;

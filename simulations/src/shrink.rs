@@ -5,10 +5,10 @@ use crate::case::Case;
 
 /// Minimum duration of the write phase. Shorter runs exercise nothing useful.
 const BUSY_MS_MIN: u64 = 1_000;
-/// Number of shorter durations to try.
+/// Number of shorter run durations to try when minimizing a failing case.
 const BUSY_STEPS: u64 = 8;
 
-/// Runs candidate cases for the shrinker.
+/// Runs smaller variants (candidates) of a failing simulation case, to find one that still fails.
 pub trait CandidateRunner {
     /// A failure to run the candidates.
     type Error;
@@ -17,7 +17,7 @@ pub trait CandidateRunner {
     fn first_failing(&mut self, candidates: &[Case]) -> Result<Option<usize>, Self::Error>;
 }
 
-/// The result of shrinking.
+/// The result of minimizing a failing simulation case.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ShrinkResult {
     /// The smallest failing case found.
@@ -51,7 +51,7 @@ struct Shrinker<'a, T> {
 }
 
 impl<T: CandidateRunner> Shrinker<'_, T> {
-    /// Adopts the first failing candidate and returns its index. Tries only as many candidates as there are attempts left.
+    /// Makes the first failing candidate the current case, and returns its index. Tries only as many candidates as there are attempts left.
     fn try_candidates(&mut self, mut candidates: Vec<Case>) -> Result<Option<usize>, T::Error> {
         let left = self.attempts_max - self.attempts;
         candidates.truncate(usize::try_from(left).unwrap_or(usize::MAX));

@@ -25,11 +25,11 @@ struct Lines {
 
 /// The summary of a finished trace.
 pub struct TraceSummary {
-    /// The digest of all lines.
+    /// A hash of all trace lines.
     pub digest: u64,
-    /// The number of lines.
+    /// The number of trace lines.
     pub count: u64,
-    /// The last lines.
+    /// The last trace lines, oldest first.
     pub tail: Vec<String>,
 }
 

@@ -20,21 +20,21 @@ use millpond::storage::wal::{RaftLogOp, Wal, WalOptions};
 
 use crate::model::{RaftLogId, Step, WalModel, describe, last_index, steps};
 
-/// Default number of steps per seed.
+/// Default number of random WAL operations and faults per seed.
 pub const STEPS: u32 = 300;
 /// Limit on the number of crashes injected into one recovery.
 const RECOVERY_CRASHES_MAX: u64 = 4;
 
-/// Event counts of a run.
+/// How often each event occurred in a WAL simulation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalRunSummary {
     /// Group commits flushed.
     pub flushes: u64,
-    /// Crashes and kills.
+    /// Number of simulated power losses and process kills.
     pub crashes: u64,
     /// Crashes while opening the WAL.
     pub crashes_in_recovery: u64,
-    /// Torn tails truncated.
+    /// Number of times that recovery truncated a torn write at the end of the WAL.
     pub cuts: u64,
     pub syncs_failed: u64,
     /// Bits flipped.
@@ -61,7 +61,7 @@ impl AddAssign for WalRunSummary {
     }
 }
 
-/// Runs one seed.
+/// Runs `steps` random WAL operations and faults from one seed, checking the WAL against a model.
 ///
 /// # Errors
 /// Returns the first invariant violation and the step at which it occurred.
@@ -74,7 +74,7 @@ pub fn run(seed: u64, steps: u32) -> Result<WalRunSummary> {
     Ok(world.summary)
 }
 
-/// A durable state and the steps appended since.
+/// A durable state of the WAL, and the changes appended to it since.
 #[derive(Debug, Default)]
 struct PendingSteps {
     base: WalModel,
@@ -82,7 +82,8 @@ struct PendingSteps {
 }
 
 impl PendingSteps {
-    /// Returns the model for the longest prefix of the steps that produces `found`.
+    /// Finds the longest prefix of the pending changes that explains the recovered Raft logs `found`, and returns the model after that
+    /// prefix.
     fn matching(&self, found: &BTreeMap<RaftLogId, RecoveredRaftLog>) -> Option<WalModel> {
         let mut model = self.base.clone();
         let mut matching = (model.as_loaded() == *found).then(|| model.clone());
@@ -270,7 +271,7 @@ impl WalSimulation {
         }
     }
 
-    /// Handles a failed call. It must be a full disk or an I/O error, and an I/O error must poison the WAL.
+    /// Handles a failed WAL call. The cause must be a full disk or an I/O error, and after an I/O error the WAL must reject further calls.
     fn failed(&mut self, error: StorageError) -> Result<()> {
         if let StorageError::Full { .. } = error {
             self.summary.full += 1;

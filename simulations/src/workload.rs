@@ -67,7 +67,7 @@ pub struct Workload {
     history: Mutex<History>,
     sent_records: Mutex<SentRecords>,
     ledger: Mutex<SenderLedger>,
-    /// Filtered tails.
+    /// The tails that use a LogQL filter, kept so that their output can be checked at the end of the run.
     filtered_tails: Mutex<Vec<FilteredTail>>,
     ids: AtomicU64,
     /// Set when fault injection ends. Clients then finish their current operation and stop.
@@ -109,21 +109,22 @@ impl Workload {
         self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Checks the stream protocol senders' acknowledgements against the final shard contents.
+    /// Checks the acknowledgements that syslog, Fluent and similar connections received against the final shard contents.
     pub fn check_senders(&self, content: &BTreeMap<ShardId, Vec<StoredRecord>>) {
-        // The history reports a shard that could not be read.
+        // Skip the check if a shard could not be read. The history check reports that.
         if content.len() == self.knobs.shards as usize {
             let violations = self.ledger().check(content.values().flatten().map(|held| held.id));
             violations.iter().for_each(|violation| self.observed.violation(violation));
         }
     }
 
-    /// Returns the true time, in nanoseconds since the Unix epoch.
+    /// Returns the simulated time without any node's clock skew, in nanoseconds since the Unix epoch.
     fn now(&self) -> i64 {
         EPOCH + i64::try_from(self.observed.trace.elapsed().as_nanos()).unwrap_or(0)
     }
 
-    /// Starts all clients, each with its own random stream. The LogQL clients use `asking`, so disabling them does not change the others.
+    /// Starts all clients, each with its own random generator. The LogQL clients use the generator `asking`, so disabling them does not
+    /// change the others.
     pub(crate) fn start(
         self: &Arc<Self>,
         seed: u64,
@@ -212,7 +213,7 @@ impl Workload {
         Duration::from_millis(rng.below(2 * self.knobs.pause_ms) + 1)
     }
 
-    /// Returns the id and digest of a returned line. Reports a violation if the line was never sent.
+    /// Returns the id and digest of a log line that a node returned. Reports a violation if the line was never sent.
     pub fn check_line(&self, line: &str) -> Option<(u64, u64)> {
         match line::id(line) {
             Some(id) => Some((id, xxh3_64(line.as_bytes()))),
@@ -233,7 +234,6 @@ struct Push {
     sent: Vec<SentRecord>,
 }
 
-/// A generated record.
 struct GeneratedRecord {
     stream: u64,
     trace: Option<&'static str>,
@@ -495,7 +495,7 @@ struct OffsetRecord<'a> {
     line: Cow<'a, str>,
 }
 
-/// Metadata fields that preserve a timestamp that the node replaced.
+/// Record fields that keep the client's timestamp when the node replaced it with its own.
 #[derive(Default, Deserialize)]
 struct OriginalTimestamps {
     original_timestamp: Option<String>,
@@ -572,8 +572,8 @@ impl Workload {
             }
             let shown = ReturnedRecord { shard, offset: Offset(offset), timestamp, line: &line, has_original };
             match self.ledger().identify(shown) {
-                // The id already identifies the line. Use the timestamp as the digest, because replicas must agree on one that a node
-                // assigned.
+                // The id already identifies the line. Use the timestamp as the digest, to check that replicas agree on timestamps that a
+                // node assigned.
                 Ok(id) => records.push((offset, id, timestamp.cast_unsigned())),
                 Err(violation) => self.observed.violation(violation),
             }

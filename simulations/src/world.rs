@@ -1,8 +1,8 @@
 //! Runs one simulation: starts a cluster of real nodes in this process, runs clients and faults, waits for convergence, and checks the
 //! invariants.
 //!
-//! Everything runs on one thread, and virtual time only advances when all tasks are idle. Each source of randomness has its own stream, so
-//! removing a fault does not change the other random choices.
+//! Everything runs on one thread, and virtual time only advances when all tasks are idle. Each source of randomness has its own generator,
+//! so removing a fault does not change the other random choices.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -41,14 +41,14 @@ use crate::workload::Workload;
 
 /// Virtual time after the last fault within which replicas must converge and writes must resume.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Like `CONVERGENCE_TIMEOUT`, for cases in which replicas may have to move first. The rehoming delay is added to it.
+/// Time allowed for convergence in runs where replicas may have to move first. The cluster's `rehome_after` delay is added to it.
 const CONVERGENCE_TIMEOUT_WITH_MOVES: Duration = Duration::from_secs(60);
 /// Interval between convergence checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Virtual time within which all actors of a killed node must have stopped.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Derives the seed of a named random stream.
+/// Derives an independent seed from the run's seed and a name.
 fn stream(seed: u64, name: &str) -> u64 {
     xxh3_64_with_seed(name.as_bytes(), seed)
 }
@@ -198,14 +198,14 @@ impl Simulation {
             let waiting = || self.workload.running_client().map(|client| format!("{client} is still running"));
             let (missing, convergence_timeout) = match self.convergence_problem().or_else(waiting) {
                 Some(missing) => (Some(missing), self.convergence_timeout),
-                // Files remain leased for this long after a snapshot transfer has started.
+                // Allow extra time: a removed replica's files are kept for `TRANSFER_LEASE` after a snapshot transfer from it has started.
                 None => (self.leftover_replica(), self.convergence_timeout + limits::TRANSFER_LEASE),
             };
             let settling = if settled { limits::INGEST_DEADLINE } else { Duration::ZERO };
             match missing {
                 None if settled => return,
                 None => {
-                    // A request that its client abandoned may still be queued in an ingester.
+                    // A request that its client abandoned may still be queued on a node, so wait until it has been stored or has timed out.
                     sleep(limits::INGEST_DEADLINE).await;
                     settled = true;
                 }
@@ -302,7 +302,7 @@ impl Simulation {
         content
     }
 
-    /// Checks LogQL queries against the final content. Skipped after a violation, which the queries would only repeat.
+    /// Checks LogQL query results against the shards' final records. Skipped after a violation, which the queries would only repeat.
     async fn check_queries(&self, case: &Case, content: &BTreeMap<ShardId, Vec<StoredRecord>>) {
         let cluster = membership::latest(&self.nodes);
         let nodes: Vec<Arc<Node>> = self.intact_members(&cluster).cloned().collect();
@@ -400,7 +400,7 @@ fn parts(case: &Case, id: u64, start: Instant) -> NodeParts {
     }
 }
 
-/// Returns the default knobs, overridden by the idle sealing and compaction settings.
+/// Returns the default node tuning parameters, with the given settings for idle sealing and compaction.
 fn compaction_knobs(generated: Option<&CompactionKnobs>) -> NodeKnobs {
     let usual = NodeKnobs::default();
     generated.map_or(usual, |generated| NodeKnobs {
@@ -440,9 +440,9 @@ fn config(case: &Case, id: u64) -> Config {
     let mut config = node
         .resolve("node.toml", Some((cluster, "cluster.toml")))
         .expect("the generated node and cluster files are consistent");
-    // Below the minimum that the configuration allows, so that a short run seals often.
+    // Set the head size limit directly, below the minimum that a configuration file allows, so that a short run seals often.
     config.node.limits.head_bytes_max = ByteSize(case.knobs.head_bytes_max);
-    // Some nodes reject writes at a disk watermark, the others only when the WAL runs out of space.
+    // Even-numbered nodes reject writes at 95 % disk usage, the others only when the WAL runs out of space.
     config.node.limits.disk_refuse_percent = if id.is_multiple_of(2) { 95 } else { 100 };
     config.node.limits.head_age_max = ConfigDuration(Duration::from_millis(case.knobs.head_age_ms));
     config

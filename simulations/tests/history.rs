@@ -20,7 +20,7 @@ const NODES: [NodeId; 2] = [NodeId(1), NodeId(2)];
 const PROCESSES: u64 = 3;
 const OPERATIONS_MIN: u64 = 2;
 const OPERATIONS_MAX: u64 = 6;
-/// Record ids encode their producer, which counts rely on.
+/// The size of each writing client's range of record ids, so that a count query can tell which client wrote a record.
 const IDS_PER_PRODUCER: u64 = 100;
 /// No record has this id.
 const UNSENT: u64 = 999;
@@ -359,7 +359,7 @@ fn direct(small: &SmallHistory) -> Vec<String> {
     check(&history)
 }
 
-/// The sequential specification of a shard, for the general checker.
+/// The sequential specification of a shard, for the general-purpose linearizability checker.
 struct Shard;
 
 #[derive(Clone, Debug)]
@@ -395,18 +395,18 @@ impl Specification for Shard {
     }
 }
 
-/// When the steps of an operation may take effect.
+/// When a client call may take effect, for the general-purpose linearizability checker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Span {
-    /// Between the call and its response.
+    /// The call takes effect between its start and its response.
     Call,
-    /// At any time before the response.
+    /// The call takes effect at any time before its response, so it may be stale.
     Before,
-    /// At any time after the call.
+    /// The call takes effect at any time after its start.
     Since,
 }
 
-/// Returns the steps of an operation. Only an append has steps if there was no response.
+/// Splits a client call into atomic operations for the general-purpose checker. A call without a response has none, unless it is an append.
 fn steps(operation: &Operation, ended: bool, content: &[u64]) -> (Vec<Step>, Span) {
     match operation {
         Operation::Append { ids, outcome } => {
@@ -436,7 +436,7 @@ fn steps(operation: &Operation, ended: bool, content: &[u64]) -> (Vec<Step>, Spa
     }
 }
 
-/// Returns the verdict of the general checker. Each step is a separate process.
+/// Returns true if the general-purpose checker finds the history linearizable. Each atomic operation is modelled as a separate process.
 fn general(small: &SmallHistory) -> bool {
     let (mut before, mut during, mut after) = (Vec::new(), Vec::new(), Vec::new());
     let mut processes = 0..;

@@ -18,7 +18,7 @@ use millpond::storage::lossy::LossyDisk;
 use millpond::storage::segment::{Segment, SegmentWriter};
 use serde_json::Value;
 
-/// The environment variable that holds the path of the file.
+/// The environment variable that holds the path of the NDJSON file with real log lines.
 const FILE: &str = "MILLPOND_LINES";
 const SHARD: ShardId = ShardId(1);
 const LINES_PER_BATCH: usize = 500;

@@ -1,4 +1,4 @@
-//! Replays plans that exposed bugs. Each test describes its bug and the fix.
+//! Replays saved simulation cases (plans) that exposed bugs. Each test describes its bug and the fix.
 
 use std::path::Path;
 use std::process::Command;
@@ -24,8 +24,8 @@ fn a_lost_response_fails_the_call_before_its_deadline() {
 }
 
 /// Bug (seed 682): a node answered no queries for a minute after a tail was opened. A tail reads its backlog from several shards
-/// concurrently, and finished a truncated part before polling the next. One of the unpolled reads held the only worker slot, which the
-/// truncated part was waiting for.
+/// concurrently, and completed one shard's truncated result before polling the next shard's read. One of the unpolled reads held the only
+/// query worker slot, which the truncated read was waiting for.
 ///
 /// Fix: each shard is read by its own task.
 #[test]

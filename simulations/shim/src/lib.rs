@@ -19,7 +19,7 @@ use std::ffi::{c_int, c_uint, c_void};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-/// The time after [`freeze`] and before [`set_now`]: the start of 2026, in nanoseconds.
+/// The value of all clocks after [`freeze`], until [`set_now`] changes it: the start of 2026, in nanoseconds since the Unix epoch.
 pub const FROZEN_AT: u64 = 1_767_225_600 * 1_000_000_000;
 
 const NANOSECONDS: u64 = 1_000_000_000;
@@ -32,12 +32,12 @@ static NOW: AtomicU64 = AtomicU64::new(FROZEN_AT);
 static RANDOM_CALLS: AtomicU64 = AtomicU64::new(0);
 static CLOCK_CALLS: AtomicU64 = AtomicU64::new(0);
 
-/// Number of calls to the overridden functions since [`freeze`].
+/// Number of calls to the overridden `getrandom` and `clock_gettime` since [`freeze`] made them deterministic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CallCounts {
-    /// Calls of `getrandom`.
+    /// Number of `getrandom` calls.
     pub random: u64,
-    /// Calls of `clock_gettime` for a frozen clock.
+    /// Number of `clock_gettime` calls that returned the fixed (frozen) time.
     pub clock: u64,
 }
 
@@ -57,13 +57,13 @@ pub fn set_now(nanoseconds: u64) {
     NOW.store(nanoseconds, Ordering::SeqCst);
 }
 
-/// Returns the number of calls to the overridden functions since [`freeze`].
+/// Returns the number of `getrandom` and `clock_gettime` calls since [`freeze`] made them deterministic.
 pub fn calls() -> CallCounts {
     CallCounts { random: RANDOM_CALLS.load(Ordering::SeqCst), clock: CLOCK_CALLS.load(Ordering::SeqCst) }
 }
 
-/// Returns true if the process is frozen and the standard library sees the frozen clocks. This detects a linker that dropped the overrides.
-/// The clock reads of this check are not counted.
+/// Returns true if [`freeze`] was called and the standard library's clocks return the fixed time. This detects a linker that dropped the
+/// libc overrides. The clock reads of this check are not counted.
 pub fn is_active() -> bool {
     let counted = calls();
     let now = NOW.load(Ordering::SeqCst);

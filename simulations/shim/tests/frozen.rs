@@ -1,11 +1,11 @@
-//! Tests the shim in frozen and unfrozen child processes.
+//! Tests the libc overrides for clocks and randomness, in child processes that do and do not call `freeze`.
 
 #![allow(clippy::unwrap_used, reason = "tests may panic on failure")]
 
 use std::collections::BTreeMap;
 use std::process::Command;
 
-/// Runs the probe and returns its output as name-value pairs.
+/// Runs the `millpond-shim-probe` helper binary and returns its output as name-value pairs.
 fn probe(arguments: &[&str]) -> BTreeMap<String, String> {
     let output = Command::new(env!("CARGO_BIN_EXE_millpond-shim-probe")).args(arguments).output().unwrap();
     assert!(output.status.success(), "{output:?}");
@@ -40,7 +40,8 @@ fn frozen_clocks_advance_only_when_set_but_cpu_time_keeps_running() {
 #[test]
 fn calls_after_the_freeze_are_counted() {
     let facts = probe(&["frozen", "7"]);
-    // Random: one call per thread for hash keys. Clock: `began`, two `elapsed` calls and two wall clock reads.
+    // Expect one `getrandom` call per thread for hash map keys, and five clock reads: one `Instant::now`, two `elapsed` and two wall clock
+    // reads.
     assert_eq!(facts["calls"], "Calls { random: 2, clock: 5 }");
 }
 

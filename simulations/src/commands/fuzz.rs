@@ -18,7 +18,7 @@ use report::FuzzReport;
 
 mod report;
 
-/// The stack size of a node's threads.
+/// Stack size of the fuzz thread, equal to that of a real node's threads.
 const STACK_BYTES: usize = 2 << 20;
 /// Number of inputs between checks of CPU time and memory.
 const CHECK_EVERY: u64 = 64;
@@ -141,7 +141,7 @@ struct FuzzRun {
     findings_max: usize,
     /// The number of the current input.
     running: Arc<AtomicU64>,
-    /// A file with the same number, which identifies the input if the process is killed.
+    /// A file with the number of the current input, which identifies the input if the process is killed.
     current_input_file: File,
     report: FuzzReport,
 }
@@ -219,7 +219,7 @@ impl FuzzRun {
         Ok(())
     }
 
-    /// Reruns an input that exceeded the limit in wall time, and returns its lowest CPU time.
+    /// Reruns an input whose wall time exceeded the time limit, and returns the lowest CPU time of the reruns.
     fn min_cpu_time(&mut self, number: u64, tried: &InputResult, most: Duration) -> Result<Duration> {
         let mut least = Duration::MAX;
         for _ in 0..SLOW_INPUT_RERUNS {

@@ -37,7 +37,7 @@ pub(crate) struct NodesArgs {
 /// Output directory options.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct OutputDirArgs {
-    /// Directory for plans, traces and inputs of failures
+    /// Directory for the saved cases (plans), traces and fuzz inputs of failures
     #[arg(long, value_name = "DIR", default_value = "target/simulations")]
     pub(crate) out: PathBuf,
 }
@@ -82,10 +82,10 @@ pub(crate) fn run_and_report(case: Case, args: &RunCaseArgs, again: &str) -> Res
     Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Reads a plan file.
+/// Reads a simulation case from a JSON file (a plan).
 pub(crate) fn read_case(path: &Path) -> Result<Case> {
     let text = fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
-    serde_json::from_str(&text).with_context(|| format!("{} is not a plan", path.display()))
+    serde_json::from_str(&text).with_context(|| format!("{} is not a valid simulation plan file", path.display()))
 }
 
 /// Returns the arguments that make a child process generate and run this case.

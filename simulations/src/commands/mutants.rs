@@ -16,13 +16,13 @@ use crate::failure;
 
 #[cfg(debug_assertions)]
 use millpond::mutant::{BLOCK_MUTANTS, NAMES};
-/// Release builds have no mutants.
+/// Release builds have no injectable bugs (mutants).
 #[cfg(not(debug_assertions))]
 const NAMES: &[&str] = &[];
 #[cfg(not(debug_assertions))]
 const OF_BLOCKS: &[&str] = &[];
 
-/// The mutants for `--fast`. Each is detected by an early seed, and by a different oracle.
+/// The bugs that `--fast` injects. Each is detected by an early seed, and by a different check.
 const FAST: [&str; 8] = [
     "ack-before-sync",
     "dropped-record-acknowledged",
@@ -68,7 +68,7 @@ pub(crate) struct Args {
     children: ChildrenArgs,
 }
 
-/// Fails unless this build has a mutant with the given name.
+/// Fails unless this build has an injectable bug (mutant) with the given name.
 pub(crate) fn ensure_exists(name: &str) -> Result<()> {
     ensure!(cfg!(debug_assertions), "cannot inject bugs: {}", HOW_TO_BUILD);
     ensure!(NAMES.contains(&name), "unknown mutant {name}; the mutants are {}", NAMES.join(", "));
@@ -103,12 +103,12 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     Ok(if all { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// The detection results for one mutant.
+/// Which seeds detected one injected bug.
 #[derive(Debug, Default)]
 struct Detection {
-    /// The first seed that detects it, and the violation.
+    /// The first seed that detects the injected bug, and the violation that it reported.
     first: Option<(u64, String)>,
-    /// Number of seeds that detect it.
+    /// Number of seeds that detect the injected bug.
     hits: u64,
     /// Number of seeds whose process died or hung.
     lost: u64,
@@ -117,7 +117,7 @@ struct Detection {
 struct MutantSearch<'a> {
     args: &'a Args,
     seeds_max: u64,
-    /// Caches whether each seed passes without a mutant.
+    /// Caches whether each seed passes without an injected bug.
     passes_without_mutant: BTreeMap<u64, bool>,
 }
 
@@ -197,7 +197,7 @@ impl MutantSearch<'_> {
     }
 }
 
-/// Formats a table with one row per mutant. `counted` is the number of seeds, if hits were counted.
+/// Formats a table with one row per injected bug. `counted` is the number of seeds run, if the detecting seeds were counted.
 fn table(rows: &[(&str, Detection)], counted: Option<u64>) -> String {
     let width = rows.iter().map(|(name, _)| name.len()).chain(["mutant".len()]).max().unwrap_or(0);
     let mut text = String::new();

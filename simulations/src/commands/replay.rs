@@ -1,4 +1,4 @@
-//! `replay`: runs a plan file in this process.
+//! `replay`: runs a saved simulation case (a plan file) in this process.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -9,7 +9,7 @@ use clap::Args as ClapArgs;
 use super::RunCaseArgs;
 use crate::failure;
 
-/// Run a plan file and check all invariants
+/// Run a saved simulation case (a plan file) and check all invariants
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
   millpond-simulations replay target/simulations/seed-7.json
@@ -20,7 +20,7 @@ saves a minimized one. You can edit a plan to remove, move or add faults.
 
 Exit codes: 0 passed, 1 an invariant was violated or the file is not a valid plan, 2 usage error."#)]
 pub(crate) struct Args {
-    /// The plan file
+    /// The JSON file with the saved simulation case
     #[arg(value_name = "PLAN")]
     plan: PathBuf,
     #[command(flatten)]

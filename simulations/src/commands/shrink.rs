@@ -1,4 +1,4 @@
-//! `shrink`: finds the smallest plan that still fails in the same way.
+//! `shrink`: finds the smallest simulation case that still fails in the same way.
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ A smaller plan is kept if it fails in the same way as the original: a violation,
 
 Exit codes: 0 a failing plan was saved, 1 the case passes or an attempt could not be run, 2 usage error."#)]
 pub(crate) struct Args {
-    /// The failing plan file
+    /// The JSON file with the failing simulation case
     #[arg(value_name = "PLAN", required_unless_present = "seed", conflicts_with = "seed")]
     plan: Option<PathBuf>,
     /// A failing seed, instead of a plan file
@@ -89,7 +89,7 @@ fn play(args: &Args, dir: &Path, name: &str, case: &Case) -> Result<ChildExit> {
     args.children.run_child(&["replay".into(), path.into()])
 }
 
-/// Runs shrink candidates in parallel child processes.
+/// Runs smaller variants of a failing case in parallel child processes.
 struct ChildRunner<'a> {
     args: &'a Args,
     dir: TempDir,

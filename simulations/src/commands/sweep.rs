@@ -90,7 +90,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     Ok(if totals.failures.is_empty() && unreached.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// The resources that a sweep used.
+/// The CPU time, wall time and parallelism of a run over many seeds.
 #[derive(Debug)]
 struct SweepCost {
     cpu: Duration,

@@ -21,7 +21,7 @@ use super::{CurrentInput, TargetResult, checksums, lines};
 
 /// Number of column ids to choose from, including one that does not exist.
 const COLUMNS: usize = 41;
-/// The ids of the shape columns: for fields, lines and texts.
+/// The ids of the block columns that describe how values are encoded: `FieldEncodings`, `Encodings` and `TextEncodings`.
 const SHAPES: [u8; 3] = [13, 24, 33];
 
 /// A block that is accessed through ranged reads, like one in a file.
@@ -36,7 +36,7 @@ impl BlockBytes for RangeReadBlock {
     }
 }
 
-/// Returns template variables that have the same long value in every row, so that a few bytes expand to many.
+/// Returns column data in which a line template's variable has the same long value in every row, so that a few bytes expand to many.
 fn long_values(mutator: &mut Mutator) -> Vec<u8> {
     let len = 1 << mutator.below(20);
     [vec![0], varint(len as u64), vec![b'7'; len]].concat().repeat(1 + mutator.below(2))
@@ -119,7 +119,7 @@ fn run_query_operations(mutator: &mut Mutator, records: &RecordReader, texts: &[
 /// Checks that the rows round-trip through the encoder.
 fn check_round_trip(rows: &Rows, cut: Option<&TokenizedRows>) -> Result<(), String> {
     let bytes = |row: usize| rows.line(row).len() + rows.metadata(row).map(|(n, v)| n.len() + v.len()).sum::<usize>();
-    // The encoder never gets more than this, so larger blocks are only read.
+    // The encoder never gets more than `BLOCK_RAW_BYTES`, so skip the round trip for larger blocks.
     if (0..rows.len()).map(bytes).sum::<usize>() > BLOCK_RAW_BYTES {
         return Ok(());
     }
@@ -149,7 +149,7 @@ pub(super) fn run(mutator: &mut Mutator, current_input: &mut CurrentInput) -> Ta
     current_input.input(kind, &bytes);
     let bytes: Bytes = bytes.into();
     let opened = L1Block::open(bytes.clone());
-    // For ranged reads the caller supplies the streams, regardless of the block's own list.
+    // Opening a block for ranged reads takes the stream list as an argument, so fall back to the list of the undamaged block.
     let streams = opened.clone().or_else(|_| L1Block::open(good)).map(|block| block.streams().into());
     let source = Arc::new(RangeReadBlock(bytes.clone()));
     let elsewhere = streams.and_then(|streams| L1Block::open_at(source, bytes.len(), streams));

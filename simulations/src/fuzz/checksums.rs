@@ -47,7 +47,7 @@ pub(super) fn wal_file(bytes: &mut [u8]) {
 const BLOCK_HEADER: usize = 64;
 const BLOCK_ENTRY: usize = 16;
 
-/// Returns the end offset of a block's frame directory.
+/// Returns the end offset of a block's directory, the table after the header that lists its compressed frames.
 fn directory_end(bytes: &[u8]) -> Option<usize> {
     let frames = usize::from(u16::from_le_bytes(*bytes.get(6..)?.first_chunk()?));
     Some(BLOCK_HEADER + frames * BLOCK_ENTRY).filter(|end| *end <= bytes.len())

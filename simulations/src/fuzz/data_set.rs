@@ -17,13 +17,13 @@ use super::mutator::Mutator;
 use crate::generator::{SimRng, stream};
 use crate::reference::generate::data;
 
-/// Number of consecutive inputs that share a data set.
+/// Number of consecutive fuzz inputs that query the same generated records.
 pub(super) const INPUTS_PER_DATA_SET: u64 = 32;
 pub(super) const TENANT: &str = "t";
 pub(super) const SECOND: i64 = 1_000_000_000;
 /// The start of the time range that contains most records.
 pub(super) const START: i64 = 1_700_000_000 * SECOND;
-/// The length of that time range.
+/// The length of the time range that contains most records.
 pub(super) const LENGTH: i64 = 600 * SECOND;
 
 const NUMBERS: &[&str] = &[
@@ -91,11 +91,11 @@ const WORDS: &[&str] = &[
     "error: no route to 10.1.2.3",
 ];
 
-/// One set of records, stored in two ways.
+/// Generated records for fuzzed queries, stored twice: partly in segments, and entirely in memory.
 pub(super) struct FuzzDataSet {
-    /// Shards with heads and sealed segments.
+    /// The records, partly in memory and partly in sealed segments.
     pub(super) sealed: Vec<ShardView>,
-    /// Shards with only heads.
+    /// The same records as `sealed`, all in memory.
     pub(super) unsealed: Vec<ShardView>,
 }
 

@@ -61,7 +61,7 @@ const TOML: &[&[u8]] = &[
     b"age = \"1d\"",
 ];
 
-/// File paths and contents.
+/// A list of file paths and their contents.
 type Files = Vec<(String, Vec<u8>)>;
 
 /// Valid files of every kind.
@@ -469,7 +469,7 @@ fn segment(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut C
     Ok(opened.is_ok())
 }
 
-/// Fuzzes the redb files: shard snapshots, metadata snapshots and the registry.
+/// Fuzzes the redb database files: shard snapshots, metadata snapshots and the node's registry of its identity and replicas.
 fn database(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentInput) -> TargetResult {
     let kind = mutator.below(3);
     let mut files = [&fixtures.snapshot, &fixtures.metadata, &fixtures.registry][kind].clone();
@@ -491,7 +491,7 @@ fn database(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut 
     })
 }
 
-/// Fuzzes the key and stream tables of a snapshot, which only the shard decodes.
+/// Fuzzes the idempotency key and stream tables of a snapshot, which are only decoded when a shard is restored from it.
 fn snapshot_tables(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentInput) -> TargetResult {
     let (mut keys, mut streams) = (fixtures.keys.clone(), fixtures.streams.clone());
     let part = if mutator.one_in(2) { &mut keys } else { &mut streams };
@@ -602,7 +602,7 @@ fn backup_files(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &
     }
 }
 
-/// Fuzzes the registry values: the local replica list and the node identity.
+/// Fuzzes the values in a node's on-disk registry: its list of replicas and its identity.
 fn registry_values(mutator: &mut Mutator, current_input: &mut CurrentInput) -> TargetResult {
     let disk: Arc<dyn Disk> = Arc::new(LossyDisk::new(1));
     let mut registry = Registry::open(&disk).map_err(|error| error.to_string())?;

@@ -67,7 +67,7 @@ const WORDS: &[&[u8]] = &[
     b"\x91\x91\x91\x91",
 ];
 
-/// Valid messages of every kind, and shards to query.
+/// Valid node-to-node messages of every kind to mutate, and shards to query.
 pub(super) struct MessageFixtures {
     messages: Vec<(&'static str, MessageDecoder, Vec<u8>)>,
     world: FuzzDataSet,
@@ -455,7 +455,7 @@ fn damaged(mutator: &mut Mutator, bytes: &mut Vec<u8>, fixtures: &MessageFixture
     mutator.mutate(bytes, WORDS, &others);
 }
 
-/// Fuzzes a shard request.
+/// Fuzzes the request that a querying node sends to a shard.
 fn request(mutator: &mut Mutator, fixtures: &MessageFixtures, current_input: &mut CurrentInput) -> TargetResult {
     current_input.input("request", &[]);
     let Some(query) = random_query(mutator) else { return Ok(false) };
@@ -482,7 +482,7 @@ fn scanned(request: &ShardRequest, view: &ShardView) -> Option<PartialResult> {
     Some(scan.finish())
 }
 
-/// Fuzzes a partial result, and merges it with a valid one and with itself.
+/// Fuzzes one shard's query result, and merges it with a valid one and with itself.
 fn partial(mutator: &mut Mutator, fixtures: &MessageFixtures, current_input: &mut CurrentInput) -> TargetResult {
     current_input.input("partial result", &[]);
     let Some(query) = random_query(mutator) else { return Ok(false) };
@@ -510,7 +510,7 @@ fn partial(mutator: &mut Mutator, fixtures: &MessageFixtures, current_input: &mu
     Ok(true)
 }
 
-/// The two ends of a link, whose frames are mutated in transit.
+/// The two ends of a link between nodes, whose frames are mutated in transit.
 struct LinkPair {
     links: [Link; 2],
     now: Duration,
@@ -527,7 +527,7 @@ impl LinkPair {
         Self { links: [link(0), link(1)], now: Duration::ZERO, wires: [Vec::new(), Vec::new()], delivered: 0 }
     }
 
-    /// Handles an event at one end, along with the events that it triggers there.
+    /// Handles an event at end `at` of the link, along with the events that it triggers there.
     fn step(&mut self, at: usize, event: Event) -> Result<(), String> {
         let mut events = vec![event];
         while let Some(event) = events.pop() {
@@ -564,7 +564,7 @@ impl LinkPair {
         Ok(())
     }
 
-    /// Generates a random local event at one end.
+    /// Generates and handles a random event, such as a call or a timer tick, at end `at` of the link.
     fn random_event(&mut self, mutator: &mut Mutator, at: usize) -> Result<(), String> {
         let most = if mutator.one_in(12) { 600_000 } else { 64 };
         let body = Bytes::from(vec![b'x'; mutator.below(most)]);

@@ -104,7 +104,7 @@ fn value(mutator: &mut Mutator, sort: ValueKind, row: usize) -> String {
 /// Generates a line template: constants, each followed by a value type.
 fn random_template(mutator: &mut Mutator) -> Vec<(&'static str, ValueKind)> {
     let parts = 1 + mutator.below(6);
-    // Unusual values split a template into many, so use them in few templates.
+    // Unusual values make the encoder split one line template into many, so only a quarter of the templates may have them.
     let sorts = if mutator.one_in(4) { VALUE_KINDS.len() } else { VALUE_KINDS.len() - 1 };
     (0..parts).map(|_| (mutator.pick(CONSTANTS), VALUE_KINDS[mutator.below(sorts)])).collect()
 }
@@ -155,7 +155,7 @@ pub(super) fn rows(sent: &[StreamRecords]) -> Vec<Row> {
     records.zip(0..).map(|((stream, record), offset)| (stream, offset, record)).collect()
 }
 
-/// Sorts the rows into sealed order and encodes them as a block.
+/// Sorts the rows by stream, timestamp and offset, as sealing does, and encodes them as a block.
 pub(super) fn seal(rows: &mut [Row]) -> Bytes {
     rows.sort_by(|a, b| (&a.0, a.2.timestamp, a.1).cmp(&(&b.0, b.2.timestamp, b.1)));
     let mut encoder = l1::BlockEncoder::new();

@@ -2,8 +2,8 @@
 //! module is unchanged. To keep a finding longer, add a regression test next to the fix.
 //!
 //! The fuzzer is not coverage-guided. It generates valid structured inputs and mutates them in a few places, so that they get past the
-//! first validation. [`InputResult`] reports whether each input was accepted. Besides the absence of panics, every target checks the properties
-//! described in its module.
+//! first validation. [`InputResult`] reports whether each input was accepted. Besides the absence of panics, every target checks the
+//! properties described in its module.
 //!
 //! The caller is responsible for enforcing [`FuzzTarget::time_max`].
 
@@ -39,25 +39,26 @@ const SHOWN_BYTES_MAX: usize = 4_096;
 /// A fuzz target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FuzzTarget {
-    /// LogQL text. Parsed queries round-trip through printing, and error positions are within the text.
+    /// Fuzzes LogQL text. Parsed queries must round-trip through printing, and error positions must be within the text.
     Parser,
-    /// Queries over unusual records. The result does not depend on sealing or on the order of shards.
+    /// Fuzzes queries over unusual records. The result must not depend on whether records are in memory or in segments, or on the order of
+    /// shards.
     Evaluator,
-    /// Push bodies and their content encodings. Accepted records respect the limits and are stored unchanged.
+    /// Fuzzes push bodies and their content encodings. Accepted records must respect the limits and be stored unchanged.
     Push,
-    /// Query parameters. Accepted queries can be sent to a shard and produce valid JSON.
+    /// Fuzzes HTTP query parameters. Accepted queries must be encodable for a shard and produce valid JSON.
     Params,
-    /// Messages between nodes. Decoded messages round-trip, and never break a link, a scan or the merging of results.
+    /// Fuzzes messages between nodes. Decoded messages must round-trip, and never break a link, a scan or the merging of results.
     Frames,
-    /// Files on disk. Corrupted files are rejected or read consistently.
+    /// Fuzzes files on disk. Corrupted files must be rejected or read consistently.
     Disk,
-    /// Sealed blocks with corrupted columns and valid checksums. Every scan terminates, and decoded rows can be encoded again.
+    /// Fuzzes sealed blocks with corrupted columns and valid checksums. Every scan must terminate, and decoded rows must encode again.
     Blocks,
-    /// Batch searches. They return the same rows as filtering each record.
+    /// Fuzzes searches that filter a whole block at once. They must return the same rows as filtering each record.
     Scan,
-    /// Log files and bodies in common formats. Parsing does not depend on chunk boundaries and loses no fields.
+    /// Fuzzes log files and bodies in common formats. Parsing must not depend on chunk boundaries or lose fields.
     Reader,
-    /// Bodies and streams of another ingest protocol. They round-trip, and parsing does not depend on chunk boundaries.
+    /// Fuzzes a non-Loki ingest protocol. Records must round-trip, and parsing must not depend on chunk boundaries.
     Protocol(&'static str, WireProtocol),
 }
 
@@ -108,7 +109,7 @@ impl FuzzTarget {
         let pages = u32::try_from(bytes.div_ceil(4_096).max(1)).unwrap_or(u32::MAX);
         match self {
             Self::Parser => Duration::from_millis(100) * pages,
-            // One parameter set is used for eleven queries, each of which compiles its regular expressions.
+            // Each `Params` input is used for eleven queries, each of which compiles its regular expressions.
             Self::Params
             | Self::Push
             | Self::Frames

@@ -47,7 +47,7 @@ impl Mutator {
         }
     }
 
-    /// Like `number`, but signed.
+    /// Returns a signed number that is biased towards small and boundary values.
     pub(super) fn signed(&mut self) -> i64 {
         let number = self.number();
         match self.0.below(4) {

@@ -61,7 +61,7 @@ const TOKENS: &[&[u8]] = &[
     b"{\"arrayValue\":{\"values\":[",
 ];
 
-/// Bodies that use protocol features that `WireProtocol` does not produce.
+/// Valid bodies with protocol features that the test encoder (`WireProtocol`) does not produce.
 const RICH: &[(BodyKind, &[u8])] = &[
     (BodyKind::OtlpProtobuf, b"\x0a\x3b\x12\x39\x0a\x03\x0a\x01s\x12\x32\x10\x0d\x4a\x02\xab\xcd\x45\x01\0\0\0\x2a\x11\x2a\x0f\x0a\x02\x10\x01\x0a\x09\x21\0\0\0\0\0\0\xf8\x3f\x32\x12\x0a\x01k\x12\x0d\x32\x0b\x0a\x09\x0a\x01a\x12\x04\x3a\x02\xff\x00"),
     (BodyKind::OtlpJson, br#"{"resourceLogs":[{"scopeLogs":[{"scope":{"name":"s"},"logRecords":[{"severityNumber":9,"traceId":"AB","body":{"arrayValue":{"values":[{"intValue":"1"},{}]}},"attributes":[{"key":"k","value":{"kvlistValue":{"values":[{"key":"a","value":{"doubleValue":"NaN"}}]}}}]}]}]}]}"#),

@@ -306,7 +306,7 @@ pub(super) fn read(kind: BodyKind, body: &Bytes, acceptance: &TimestampBounds, p
     decoded.streams.extend(decoded.keyed.drain(..).map(|keyed| keyed.stream));
     check_counts(&decoded)?;
     for stream in &decoded.streams {
-        // Ingest may add `service_name`.
+        // Allow one label over the limit, because ingest may add `service_name`.
         if stream.labels.is_empty() || stream.labels.len() > LABELS_MAX + 1 {
             return Err(format!("a stream has {} labels", stream.labels.len()));
         }
@@ -316,7 +316,7 @@ pub(super) fn read(kind: BodyKind, body: &Bytes, acceptance: &TimestampBounds, p
                 return Err(format!("a record with timestamp {} was accepted at {NOW}", record.timestamp));
             }
             let bytes: usize = record.metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
-            // Ingest may add `detected_level`.
+            // Allow one field over the limit, because ingest may add `detected_level`.
             let sound = record.line.len() <= LINE_BYTES_MAX
                 && record.metadata.len() <= METADATA_FIELDS_MAX + 1
                 && bytes <= METADATA_BYTES_MAX + 64;

@@ -1,4 +1,4 @@
-//! Generates LogQL text for the records of [`super::world`]. Queries come from the reference evaluator's generator, from lists of edge
+//! Generates LogQL text for the records of [`super::data_set`]. Queries come from the reference evaluator's generator, from lists of edge
 //! cases that the reference evaluator does not support, or from the parser's grammar test corpus. They are then mutated by token or by
 //! byte.
 
@@ -506,7 +506,7 @@ pub(super) fn text(mutator: &mut Mutator, corpus: &[Vec<u8>]) -> (&'static str, 
     }
 }
 
-/// Like `text`, but also records the query as the current input.
+/// Generates a query, usually mutated, and records it as the current fuzz input.
 pub(super) fn recorded_text(mutator: &mut Mutator, current_input: &mut CurrentInput, corpus: &[Vec<u8>]) -> String {
     let (kind, text) = text(mutator, corpus);
     current_input.input(kind, text.as_bytes());

@@ -237,7 +237,7 @@ fn read(
     found
 }
 
-/// Checks the invariants that apply to every result.
+/// Checks the invariants that must hold for the log reader's output on any input.
 fn check_invariants(manner: InputFormat, bytes: &[u8], found: &ReadEntries) -> Result<(), String> {
     let entries = || found.iter().flatten();
     if let Some(long) = entries().find(|entry| entry.record.text.len() > 3 * READ_BYTES_MAX + LINE_BYTES_MAX) {
@@ -252,7 +252,7 @@ fn check_invariants(manner: InputFormat, bytes: &[u8], found: &ReadEntries) -> R
     Ok(())
 }
 
-/// Checks that each line is in exactly one record, however lines are joined. Only a table header may be missing.
+/// Checks that each input line is in exactly one record, even if multi-line records join them. Only a table header may be missing.
 fn check_no_lost_lines(bytes: &[u8], found: &ReadEntries) -> Result<(), String> {
     let Some(text) = std::str::from_utf8(bytes).ok().filter(|text| !text.contains(['{', '\0', '\u{feff}'])) else {
         return Ok(());
@@ -282,7 +282,8 @@ fn check_no_lost_lines(bytes: &[u8], found: &ReadEntries) -> Result<(), String> 
     }
 }
 
-/// Checks that each member of a valid object becomes the timestamp, the line, a label or a field, unless the whole object becomes the line.
+/// Checks that each member of a valid JSON object becomes the record's timestamp, line, a label or a field, unless the whole object becomes
+/// the line.
 fn check_no_lost_members(mutator: &mut Mutator, current_input: &mut CurrentInput) -> Result<(), String> {
     let (text, count) = object(mutator);
     current_input.input("a valid object", text.as_bytes());
@@ -290,7 +291,7 @@ fn check_no_lost_members(mutator: &mut Mutator, current_input: &mut CurrentInput
     let [Ok(entry)] = &found[..] else { return Err(format!("expected one record for {text}, got {found:?}")) };
     let kept =
         entry.record.fields.len() + entry.record.labels.len() + usize::from(entry.record.time.nanos().is_some()) + 1;
-    // Nested objects can add more fields.
+    // Nested objects are flattened, so there can be more fields than members.
     if entry.record.text.as_str() == text.replace("NaN", "\"NaN\"") || kept >= count {
         Ok(())
     } else {

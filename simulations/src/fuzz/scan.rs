@@ -1,4 +1,4 @@
-//! Fuzzes the batch search operations of sealed blocks and unsealed batches, by comparing them with filtering each record.
+//! Fuzzes the searches that filter a whole sealed block or unsealed batch at once, by comparing them with filtering each record.
 
 use std::fmt::Debug;
 
@@ -47,7 +47,7 @@ impl EncodedRecords {
         if sealed { &self.sealed } else { &self.batch }
     }
 
-    /// Returns whether the id filter of the block or batch may contain these ids.
+    /// Returns whether the index of id-like tokens (such as trace ids) in the block or batch may contain `ids`.
     fn may_hold(&self, ids: &IdMinimizers, sealed: bool) -> Result<bool, String> {
         let found = if sealed {
             ids.may_be_in(&RangeReadBlock(self.block.clone()), self.block.len())

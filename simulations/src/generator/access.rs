@@ -3,7 +3,7 @@
 use super::SimRng;
 use crate::case::{Operation, TimedOperation};
 
-/// Earliest operation time. The cluster has usually formed by then.
+/// Earliest time of a token or rate limit change. The cluster has usually formed by then.
 const FROM_MS: u64 = 2_000;
 const TOKENS_MAX: u64 = 4;
 
@@ -23,7 +23,7 @@ pub(super) fn generate(seed: u64, busy_ms: u64) -> Vec<TimedOperation> {
     }
     let operation = Operation::LimitTenant { rate: rng.log_uniform(100, 100_000) };
     planned.push(TimedOperation { at_ms: rng.between(FROM_MS, busy_ms), operation });
-    // No operation may start during convergence, which begins at `busy_ms`.
+    // No operator action may start after `busy_ms`, when faults are healed and the cluster must converge.
     planned.retain(|planned| planned.at_ms < busy_ms);
     planned
 }

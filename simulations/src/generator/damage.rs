@@ -32,13 +32,13 @@ use crate::case::{Fault, FileKind, Operation, TimedFault, TimedOperation};
 
 /// The replication factor, if there are enough nodes.
 const REPLICATION_FACTOR: usize = 3;
-/// The time by which a fault-free cluster has formed and placed its shards, for any knobs.
+/// The time by which a fault-free cluster has formed and placed its shards, with any tuning parameters.
 pub(super) const FORMED_MS: u64 = 6_000;
 /// Maximum bit flips per node.
 const FLIPS_MAX: u64 = 4;
-/// Bit flips per node before each move.
+/// Number of extra bit flips per node before each replica move.
 const FLIPS_BEFORE_MOVE: u64 = 2;
-/// Maximum time between these flips and the move. It is short so that they are not repaired first.
+/// Maximum time between a bit flip and the replica move that it precedes. It is short so that the file is not repaired first.
 const BEFORE_MOVE_MS: u64 = 1_000;
 
 /// Returns the initial shard placement for nodes `1..=nodes`.
@@ -78,7 +78,7 @@ pub(super) fn generate(rng: &mut SimRng, nodes: u64, map: &ShardMap, busy_ms: u6
     faults
 }
 
-/// Generates one kind of damage for a node.
+/// Generates one kind of permanent damage for a node: losing it, wiping its disk, or flipping bits.
 fn damage_node(rng: &mut SimRng, node: u64, busy_ms: u64) -> Vec<TimedFault> {
     let at_ms = rng.between(FORMED_MS, busy_ms - 1);
     match rng.below(4) {

@@ -20,19 +20,19 @@ use crate::case::{Fault, Knobs, MembershipSettings, TimedFault, TimedOperation};
 
 /// Maximum number of independently generated faults.
 const FAULTS_MAX: u64 = 14;
-/// Minimum time between the last fault and the end of the write phase, so that the fault has an effect.
+/// Minimum time between the last fault and the end of client writes, so that the fault has an effect.
 const LAST_MS: u64 = 500;
-/// Maximum small clock jump. The sum of all jumps and the skew stays within `limits::TIMESTAMP_AHEAD_MAX`.
+/// Maximum size of an ordinary clock jump. The sum of all such jumps and the skew stays within `limits::TIMESTAMP_AHEAD_MAX`.
 const JUMP_MS_MAX: u64 = 40_000;
-/// Range of the one large clock jump, which the other nodes must not follow.
+/// Minimum and maximum size of a run's one large clock jump, which the other nodes must not follow.
 pub(super) const FAR_JUMP_MS: (u64, u64) = (3_600_000, 48 * 3_600_000);
 /// Maximum number of cluster-wide power failures.
 const BLACKOUTS_MAX: u64 = 4;
-/// Maximum time between an actor panic and the blackout that follows it.
+/// Maximum time between an actor panic and the cluster-wide power failure that follows it.
 const PANIC_BEFORE_MS: u64 = 4_000;
-/// How long before a blackout the disks may slow down, so that many writes are in flight.
+/// How long before a cluster-wide power failure the disks may slow down, so that many writes are in flight.
 const SLOW_BEFORE_MS: u64 = 400;
-/// Maximum rounds in a crash storm, and the range of the pause between rounds.
+/// Maximum rounds in a crash storm (repeated crashes of several nodes), and the range of the pause between rounds.
 const STORM_ROUNDS_MAX: u64 = 3;
 const STORM_REST_MS: (u64, u64) = (500, 4_000);
 
@@ -70,13 +70,13 @@ enum FaultKind {
     ClockJump,
 }
 
-/// The generated parts of a case, other than its knobs.
+/// The generated faults, operator actions and membership settings of a simulation run.
 pub(super) struct FaultPlan {
     pub(super) membership: MembershipSettings,
     pub(super) operations: Vec<TimedOperation>,
-    /// Duration of the write phase.
+    /// Duration of the phase with client writes and faults.
     pub(super) busy_ms: u64,
-    /// Sorted by time.
+    /// The faults, sorted by time.
     pub(super) faults: Vec<TimedFault>,
 }
 
@@ -152,7 +152,6 @@ pub(super) fn is_loss(fault: &Fault) -> bool {
     matches!(fault, Fault::Lose { .. } | Fault::Wipe { .. })
 }
 
-/// The state of the fault generator.
 struct FaultGenerator<'a> {
     rng: SimRng,
     /// Number of nodes, including spares.
@@ -224,7 +223,7 @@ impl FaultGenerator<'_> {
         (node + self.rng.below(self.nodes - 1)) % self.nodes + 1
     }
 
-    /// Returns a non-empty proper subset of the nodes.
+    /// Returns a random non-empty proper subset of the nodes, as one side of a network partition.
     fn side(&mut self) -> Vec<u64> {
         let mut side = self.rng.shuffled((1..=self.nodes).collect());
         let count = self.rng.between(1, self.nodes - 1);
@@ -252,7 +251,7 @@ impl FaultGenerator<'_> {
         if rng.one_in(20) {
             return (*rng.pick(&["log-writer", "node"])).to_owned();
         }
-        // The shards that a spare node will get are not known yet.
+        // A spare node may get any shard later, so consider all shards for it.
         let spare = node > self.initial_nodes;
         let placed = self.map.shards.iter().filter(|placement| spare || placement.replicas.contains_key(&NodeId(node)));
         let placed: Vec<String> = placed.map(|placement| placement.shard.to_string()).collect();

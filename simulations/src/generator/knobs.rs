@@ -1,7 +1,9 @@
-//! Generates the knobs of a case. Values are biased towards the ends of their range and the production defaults.
+//! Generates the tuning parameters (knobs) of a simulation run. Values are biased towards the ends of their range and the production
+//! defaults.
 //!
-//! The ranges respect the constraints in `millpond::limits`: a WAL file holds two group commits, a link's credit covers two frames, and an
-//! election timeout spans two heartbeats. The load is bounded to keep runs short: fast clients send little, and large requests are rare.
+//! The ranges respect the constraints in `millpond::limits`: a WAL file holds two group commits, a link's flow control window covers two
+//! frames, and an election timeout spans two heartbeats. The load is bounded to keep runs short: fast clients send little, and large
+//! requests are rare.
 
 use millpond::limits;
 
@@ -12,7 +14,7 @@ use crate::case::{CompactionKnobs, Knobs, QueryKnobs, SlowClientKnobs};
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
-/// Minimum link credit: enough for two frames of the maximum size.
+/// Minimum flow control window (credit) of a link between nodes: enough for two frames of the maximum size.
 const CREDIT_BYTES_MIN: u64 = 2 * (limits::FRAME_BYTES_MAX + limits::FRAME_OVERHEAD_BYTES) as u64;
 /// Maximum total request rate of all clients, assuming instant responses.
 const REQUESTS_PER_SECOND_MAX: u64 = 200;
@@ -78,7 +80,7 @@ pub(super) fn compaction_knobs(rng: &mut SimRng) -> CompactionKnobs {
     }
 }
 
-/// Generates the protocols of up to half of the writers.
+/// Chooses other ingest protocols, such as OTLP or syslog, for up to half of the writing clients.
 pub(super) fn protocols(rng: &mut SimRng, clients: u32) -> Vec<WireProtocol> {
     (0..rng.between(0, u64::from(clients).div_ceil(2))).map(|_| *rng.pick(&WireProtocol::all()[1..])).collect()
 }
@@ -92,7 +94,7 @@ pub(super) fn slow_client_knobs(rng: &mut SimRng) -> SlowClientKnobs {
     }
 }
 
-/// The write load.
+/// The number of writing clients, and the size and rate of their requests.
 struct Load {
     clients: u32,
     streams: u32,

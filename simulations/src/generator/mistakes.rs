@@ -6,14 +6,14 @@ use super::damage::FORMED_MS;
 use super::faults::FAR_JUMP_MS;
 use crate::case::{Fault, Operation, TimedFault, TimedOperation};
 
-/// Minimum time between a mistake and the end of the write phase, so that the mistake has an effect.
+/// Minimum time between a simulated operator mistake and the end of client writes, so that the mistake has an effect.
 const LAST_MS: u64 = 500;
 const MISTAKES_MAX: u64 = 2;
-/// Range of the minimum time between taking and restoring a stale copy.
+/// Range from which the minimum delay between copying a data directory and restoring the stale copy is chosen.
 const AFTER_MS: (u64, u64) = (500, 6_000);
 
-/// Generates the mistakes for a seed and the operations that repair them. `far` is true if a clock already has a large jump. A second one
-/// is not allowed, because two wrong clocks out of three would be a majority.
+/// Generates operator mistakes for a seed, and the actions that repair them. `far` is true if a node's clock already jumps by hours. A
+/// second such jump is not allowed, because two wrong clocks out of three would be a majority.
 pub(super) fn generate(seed: u64, nodes: u64, busy_ms: u64, mut far: bool) -> (Vec<TimedFault>, Vec<TimedOperation>) {
     let mut rng = SimRng::new(seed, "mistakes");
     let (mut faults, mut operations) = (Vec::new(), Vec::new());

@@ -9,26 +9,26 @@
 use super::SimRng;
 use crate::case::{Fault, Knobs, MembershipSettings, Operation, TimedFault, TimedOperation};
 
-/// Duration of the write phase. It is long enough to give up on a node and rehome its replicas.
+/// Range of the duration of client writes and faults. It is long enough to declare a node dead and rebuild its replicas elsewhere.
 const BUSY_MS: (u64, u64) = (18_000, 36_000);
-/// Earliest operation time.
+/// Earliest time of an operator action.
 const FROM_MS: u64 = 3_000;
-/// Minimum time between the start of an episode and the end of the write phase, so that the episode has an effect.
+/// Minimum time between the start of a membership change, such as a drain, and the end of client writes, so that the change has an effect.
 const LAST_MS: u64 = 4_000;
-/// Range of the rehoming delay, within the values that the configuration allows.
+/// Range of the delay before a dead node's replicas are rebuilt elsewhere, within the values that the configuration allows.
 const REHOME_AFTER_MS: (u64, u64) = (2_000, 8_000);
 const SPARES_MAX: u64 = 2;
 const EPISODES_MAX: u64 = 3;
-/// Maximum replica moves or leadership transfers per episode.
+/// Maximum number of replica moves or leadership transfers in one generated series.
 const MOVES_MAX: u64 = 5;
 
-/// A generated membership scenario.
+/// The generated membership changes of a simulation run: operator actions, lost nodes and placement settings.
 pub(super) struct Scenario {
     pub(super) membership: MembershipSettings,
     pub(super) operations: Vec<TimedOperation>,
     /// Faults that lose or wipe a node.
     pub(super) losses: Vec<TimedFault>,
-    /// Duration of the write phase, or `None` to use the normal range.
+    /// Duration of the phase with client writes and faults, or `None` to choose it from the normal range.
     pub(super) busy_ms: Option<u64>,
 }
 
@@ -42,7 +42,7 @@ enum Episode {
     ReplicationFactor,
 }
 
-/// Episode kinds, each repeated according to its weight.
+/// The kinds of membership change to choose from, each repeated according to its weight.
 const EPISODES: [Episode; 16] = {
     use Episode::{Drain, Leaders, Loss, Moves, ReplicationFactor, Wipe};
     [
@@ -65,7 +65,7 @@ const EPISODES: [Episode; 16] = {
     ]
 };
 
-/// Generates the scenario for a seed. `flips` is true if the case has bit flips.
+/// Generates the membership changes for a seed. `flips` is true if the run has bit flips on disk.
 pub(super) fn generate(seed: u64, nodes: u64, knobs: &Knobs, flips: bool) -> Scenario {
     let rng = SimRng::new(seed, "story");
     let mut generator = ScenarioGenerator {
@@ -89,7 +89,7 @@ pub(super) fn generate(seed: u64, nodes: u64, knobs: &Knobs, flips: bool) -> Sce
     generator.spares = generator.rng.between(1, SPARES_MAX);
     generator.spares();
     if flips {
-        // Add moves, to check that corruption does not spread to other nodes.
+        // Add replica moves, to check that corruption does not spread to other nodes.
         generator.add_episode(Episode::Moves);
     }
     for _ in 0..generator.rng.between(1, EPISODES_MAX) {

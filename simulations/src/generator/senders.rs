@@ -1,9 +1,11 @@
-//! Generates the settings of the stream protocol senders. Half of the seeds have them, and most of those also limit one sender's streams.
+//! Generates the settings of the clients that send over long-lived connections, such as syslog and Fluent. Half of the seeds have these
+//! clients, and most of those also limit one client's number of log streams.
 
 use super::SimRng;
 use crate::case::{Operation, SenderKnobs, TimedOperation};
 
-/// Returns the sender settings and the stream limit operation, if the seed has them.
+/// Returns the settings of the syslog, GELF, Fluent and journald clients, and the operator action that limits one's log streams, if the
+/// seed has them.
 pub(super) fn generate(seed: u64) -> (Option<SenderKnobs>, Option<TimedOperation>) {
     let mut rng = SimRng::new(seed, "senders");
     if rng.one_in(2) {

@@ -7,19 +7,20 @@ use super::SimRng;
 use crate::case::{Fault, Knobs, TimedFault};
 
 const KIB: u64 = 1 << 10;
-/// One in this many seeds has a disk shortage.
+/// In one of this many seeds, the WAL runs out of disk space.
 const ONE_IN: u64 = 5;
-/// Range of the WAL file size. The smallest size still has a reserve for two of the largest operations that may use it.
+/// Range of the WAL file size. Even the smallest size leaves enough reserved space for two of the largest operations that are allowed on a
+/// full disk.
 const WAL_FILE_BYTES: (u64, u64) = (4 * millpond::limits::WAL_RESERVE_OP_BYTES_MAX, 48 * KIB);
 /// Earliest fault time. Most clusters have formed and are storing records by then.
 const FROM_MS: u64 = 2_500;
 const FULL_MS: (u64, u64) = (3_000, 10_000);
 
-/// A disk shortage whose faults have not been generated yet.
+/// Marks a run in which disks fill up, and holds the random generator for those faults.
 pub(super) struct DiskShortage(SimRng);
 
 impl DiskShortage {
-    /// Decides whether a seed has a disk shortage. If so, shrinks the WAL files and all sizes that must fit in one.
+    /// Decides whether disks fill up in this seed's run. If so, shrinks the WAL files and all sizes that must fit in one.
     pub(super) fn generate(seed: u64, knobs: &mut Knobs) -> Option<Self> {
         let mut rng = SimRng::new(seed, "shortage");
         if !rng.one_in(ONE_IN) {

@@ -6,7 +6,7 @@ use crate::case::{Operation, TimedOperation};
 
 /// Earliest upgrade time. The cluster has usually formed by then.
 const FROM_MS: u64 = 2_000;
-/// Time reserved at the end of the write phase, so that the last operations have an effect.
+/// Minimum time between the last upgrade step and the end of client writes, so that the step has an effect.
 const LAST_MS: u64 = 3_000;
 
 /// Generates the upgrade operations for a seed, or none if it has no upgrade.

@@ -1,4 +1,4 @@
-//! Checks a history against the rules described in the module documentation of `history.rs`.
+//! Checks the recorded client calls for consistency, by the rules in the module documentation of `history.rs`.
 
 use std::collections::BTreeMap;
 
@@ -277,7 +277,7 @@ impl<'a> HistoryChecker<'a> {
     }
 }
 
-/// Returns the acknowledgement event of each acknowledged record.
+/// Returns when each acknowledged record was acknowledged, by record id.
 fn stored(history: &History) -> BTreeMap<u64, Event> {
     let calls = history.appends.values().filter_map(|call| Some((call, call.stored()?)));
     calls.flat_map(|(call, at)| call.request.records.iter().map(move |record| (record.id, at))).collect()

@@ -1,4 +1,4 @@
-//! Checks counts of a producer's records against the possible linearization points of those records.
+//! Checks the results of count queries against when each writing client's records could have been stored (their linearization points).
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,14 @@ use super::timeline::Window;
 use super::violations::{Rule, Violations};
 use super::{Event, History};
 
-/// For one producer, the sorted events after which its records may be present, and by which they must be.
+/// For one writing client, the sorted logical times after which each of its records may be stored, and by which it must be.
 #[derive(Debug, Default)]
 struct Presence {
     possible: Vec<Event>,
     certain: Vec<Event>,
 }
 
-/// Checks each count against the records and against earlier counts.
+/// Checks each count query's result against the stored records and against earlier counts.
 pub(super) fn check(
     history: &History,
     windows: &BTreeMap<ShardId, Vec<Window>>,
@@ -42,8 +42,8 @@ pub(super) fn check(
     check_monotonic(history, findings);
 }
 
-/// Computes the bounds for each producer. Falls back to the client's send and acknowledgement events if a shard's order is contradictory or
-/// an acknowledged record is lost. Both cases are reported elsewhere.
+/// Computes, for each writing client, when its records may and must be stored. Falls back to the send and acknowledgement times if a
+/// shard's order is contradictory or an acknowledged record is lost. Both cases are reported elsewhere.
 fn presences(
     history: &History,
     windows: &BTreeMap<ShardId, Vec<Window>>,

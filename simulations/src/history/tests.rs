@@ -88,7 +88,7 @@ fn a_valid_history_has_no_violations() {
     assert_eq!(check(&history), Vec::<String>::new());
 }
 
-// replicas
+// Tests that replicas have identical, contiguous content.
 
 #[test]
 fn a_replica_whose_offsets_have_a_gap_is_reported() {
@@ -179,7 +179,7 @@ fn a_replica_with_a_gap_is_not_used_as_the_reference() {
     assert_eq!(sentences.len(), 2, "{sentences:?}");
 }
 
-// stored
+// Tests that records are stored as often as their acknowledgements require.
 
 #[test]
 fn a_lost_acknowledged_record_is_reported() {
@@ -247,7 +247,7 @@ fn a_record_in_the_wrong_shard_is_reported() {
     assert_violation(&history, "stored: id 1, sent at event 1 for shard-0, is stored in shard-1 at offset 0.");
 }
 
-// order
+// Tests the record order within a request.
 
 #[test]
 fn reordered_records_of_one_request_and_stream_are_reported() {
@@ -269,7 +269,7 @@ fn records_of_one_request_in_different_streams_may_be_reordered() {
     assert_eq!(check(&history), Vec::<String>::new());
 }
 
-// linearizable
+// Tests linearizability across requests and reads.
 
 #[test]
 fn reordered_requests_of_one_producer_are_reported() {
@@ -375,7 +375,7 @@ fn a_bound_with_many_contradictions_is_reported_once() {
     assert_eq!(check(&history).len(), 1);
 }
 
-// read
+// Tests reads by offset.
 
 #[test]
 fn a_read_that_returns_the_wrong_record_is_reported() {
@@ -440,7 +440,7 @@ fn a_wrong_local_read_is_reported_but_a_stale_one_is_not() {
     );
 }
 
-// search
+// Tests searches for a single record.
 
 #[test]
 fn a_search_that_misses_an_acknowledged_record_is_reported() {
@@ -492,7 +492,7 @@ fn a_search_that_finds_a_record_missing_from_the_final_content_is_reported() {
     );
 }
 
-// query
+// Tests log queries.
 
 #[test]
 fn a_query_may_omit_records_sent_after_it_started() {
@@ -558,7 +558,7 @@ fn a_filtered_tail_must_return_exactly_the_matching_records() {
     );
 }
 
-// count
+// Tests count queries.
 
 #[test]
 fn a_count_below_the_acknowledged_records_is_reported() {
@@ -627,7 +627,7 @@ fn a_count_is_compared_with_all_counts_that_returned_before_it_started() {
     assert_eq!(check(&history).len(), 1);
 }
 
-// tail
+// Tests tails.
 
 #[test]
 fn a_tail_that_skips_repeats_or_starts_at_the_wrong_offset_is_reported() {
@@ -681,7 +681,7 @@ fn a_tail_closed_with_a_wrong_cursor_is_reported() {
     );
 }
 
-// general
+// Tests that are not specific to one consistency rule.
 
 #[test]
 fn only_the_first_violations_of_a_rule_are_listed_and_the_rest_counted() {

@@ -11,18 +11,18 @@ use millpond::id::{NodeId, ShardId};
 use super::violations::{Rule, Violations};
 use super::{Event, StoredRecord};
 
-/// The reason for a lower bound: why a record was appended after an event.
+/// The evidence that a record was appended after a given point in the history.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum LowerBoundReason {
-    /// The record was sent at that event.
+    /// The record was only sent at that point in the history.
     Sent { producer: u64 },
-    /// A read that started at that event ended at offset `end`, before the record.
+    /// A read that started at that point in the history ended at offset `end`, before the record.
     MissingFromRead { node: NodeId, end: usize },
-    /// A search that started at that event did not find the record.
+    /// A search that started at that point in the history did not find the record.
     MissingFromSearch,
 }
 
-/// The reason for an upper bound: why a record was present by an event.
+/// The evidence that a record was already stored by a given point in the history.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum UpperBoundReason {
     /// The record's request was acknowledged.
@@ -37,7 +37,7 @@ pub(super) enum UpperBoundReason {
     Tailed { opened: Event },
 }
 
-/// The range of events that contains a record's linearization point.
+/// The range of logical times that contains a record's linearization point.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Window {
     pub(super) after: Event,
@@ -58,7 +58,7 @@ impl<'a> ShardTimeline<'a> {
         Self { shard, records, after: vec![None; records.len()], by: vec![None; records.len()] }
     }
 
-    /// Adds a lower bound for the record at `position`. Does nothing if there is no such record.
+    /// Notes that the record at `position` was appended after `event`. Does nothing if there is no such record.
     pub(super) fn add_lower_bound(&mut self, position: usize, event: Event, why: LowerBoundReason) {
         if let Some(bound) = self.after.get_mut(position)
             && bound.is_none_or(|(highest, _)| highest < event)
@@ -67,7 +67,7 @@ impl<'a> ShardTimeline<'a> {
         }
     }
 
-    /// Adds an upper bound for the record at `position`. Does nothing if there is no such record.
+    /// Notes that the record at `position` was stored by `event`. Does nothing if there is no such record.
     pub(super) fn add_upper_bound(&mut self, position: usize, event: Event, why: UpperBoundReason) {
         if let Some(bound) = self.by.get_mut(position)
             && bound.is_none_or(|(lowest, _)| lowest > event)
@@ -76,7 +76,8 @@ impl<'a> ShardTimeline<'a> {
         }
     }
 
-    /// Reports each lower bound that contradicts an upper bound, once. Returns the window of each record if there is no contradiction.
+    /// Reports each contradiction between the earliest and latest possible linearization points of the records, once. If there is none,
+    /// returns each record's possible range.
     pub(super) fn check(&self, findings: &mut Violations) -> Option<Vec<Window>> {
         let mut windows = Vec::with_capacity(self.records.len());
         let mut highest: Option<(usize, Event, LowerBoundReason)> = None;

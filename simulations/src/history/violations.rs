@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Maximum number of messages per rule.
+/// Maximum number of violation messages per consistency rule.
 pub(super) const MESSAGES_PER_RULE_MAX: usize = 10;
 
-/// The rules, as described in the module documentation of `history.rs`.
+/// A consistency rule that the recorded client calls must satisfy. See the module documentation of `history.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rule {
     Replicas,

@@ -15,24 +15,24 @@ use crate::reference::{
 pub struct CandidateRecords<'a> {
     /// The records in the query's time range, each with a flag that is true if it was acknowledged before the query started.
     pub records: Vec<(&'a Record, bool)>,
-    /// Whether `position` holds each record's real shard and offset, instead of its send order.
+    /// Whether each record's `position` field holds its real shard and offset, instead of its send order.
     pub offsets_known: bool,
 }
 
 /// Information from a response that passed the check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckedResponse {
-    /// The returned records, identified by the second element of `position`.
+    /// The ids of the records that the query returned.
     pub found: Vec<u64>,
     /// Matching records that would have been returned had they been stored.
     pub missed: Vec<u64>,
     /// Whether the limit cut off records.
     pub truncated: bool,
-    /// Whether the response was compared exactly, instead of against bounds.
+    /// Whether the response was compared with one exact expected result, instead of with a lower and an upper bound.
     pub exact: bool,
 }
 
-/// Returns the half-open range of record timestamps that a request reads. Metadata requests cover the whole run.
+/// Returns the half-open range of record timestamps that a request reads. Label, series and volume requests cover the whole run.
 pub fn time_range(question: &ApiQuery, epoch: i64) -> (i64, i64) {
     match &question.what {
         QueryKind::Query { generated, .. } => match (&generated.query, generated.ask) {
@@ -139,7 +139,7 @@ impl LogResultChecker<'_> {
         Ok(checked)
     }
 
-    /// Checks the returned records against the lower and upper bounds.
+    /// Checks that the returned records include all that must be stored, and only those that may be.
     fn check_bounds(
         &self,
         selected: &[MatchingRecord],
@@ -260,7 +260,7 @@ fn check_metric_result(
     }
 }
 
-/// Checks that every value is between its lower and upper bound.
+/// Checks that every value of a metric result lies between the reference results for the records that must be stored and those that may be.
 fn check_metric_bounds(
     least: &ReferenceResult,
     most: Result<&ReferenceResult, &EvaluationError>,

@@ -56,7 +56,7 @@ pub enum QueryKind {
 }
 
 impl ApiQuery {
-    /// Returns the request path and query string. Metadata requests cover the whole time range around `epoch`.
+    /// Returns the request path and query string. Label, series and volume requests cover [`RANGE`] before and after `epoch`.
     pub fn uri(&self, epoch: i64) -> String {
         let range = format!("start={}&end={}", epoch - RANGE, epoch + RANGE);
         let mut uri = match &self.what {
@@ -87,7 +87,7 @@ impl ApiQuery {
 
     pub fn headers(&self) -> Vec<(&'static str, &'static str)> {
         let categorize = self.categorized.then_some(("x-loki-response-encoding-flags", "categorize-labels"));
-        // This request has no selector, so without a tenant it would also return the labels of the stream protocol senders.
+        // A label names request has no selector, so without a tenant header it would also return the labels of other tenants' clients.
         let tenant = matches!(self.what, QueryKind::Names).then_some(("x-scope-orgid", SINGLE_TENANT));
         categorize.into_iter().chain(tenant).collect()
     }

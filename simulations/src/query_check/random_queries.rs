@@ -21,7 +21,7 @@ pub struct QueryContext<'a> {
     pub from: i64,
     /// The latest possible record timestamp.
     pub to: i64,
-    /// The timestamp of one record.
+    /// The timestamp of an existing record, used to put time range boundaries exactly on a record.
     pub anchor: i64,
     /// Whether every record's shard and offset are known. They order records with equal timestamps.
     pub offsets_known: bool,
@@ -316,7 +316,7 @@ impl QueryGenerator<'_> {
         (text, false)
     }
 
-    /// Returns a metric query that is not monotonic.
+    /// Returns a metric query whose values can decrease when a record is added.
     fn non_monotonic_metric(&mut self, shape: u64) -> (String, bool) {
         let text = match shape {
             11 => {

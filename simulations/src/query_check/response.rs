@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{ApiQuery, QueryKind};
 use crate::reference::{LabelMap, QueryTime, ReferenceResult, step_bounds};
 
-/// A parsed response.
+/// A parsed query API response.
 #[derive(Clone, Debug)]
 pub struct ParsedResponse {
     /// Whether the response is marked as missing a shard.

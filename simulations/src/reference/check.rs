@@ -18,7 +18,7 @@ pub const QUERIES: u64 = 20;
 const RELATIVE_TOLERANCE: f64 = 1e-9;
 const ABSOLUTE_TOLERANCE: f64 = 1e-6;
 
-/// Statistics and differences of one or more seeds.
+/// Statistics and mismatches from comparing the query engine with the reference evaluator, over one or more seeds.
 #[derive(Clone, Debug, Default)]
 pub struct ComparisonReport {
     /// Number of queries run.
@@ -36,11 +36,11 @@ pub struct ComparisonReport {
 #[derive(Clone, Debug)]
 pub struct Difference {
     pub seed: u64,
-    /// The index of the query within the seed.
+    /// The index of this query among the queries generated from the seed.
     pub number: u64,
     pub query: String,
     pub ask: QueryTime,
-    /// A description of the difference.
+    /// A description of how the engine's result differs from the reference evaluator's.
     pub what: String,
 }
 

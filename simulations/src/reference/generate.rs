@@ -54,7 +54,7 @@ fn range(rng: &mut SimRng) -> QueryTime {
     QueryTime::Range { start, end, step, limit, forward: rng.one_in(2) }
 }
 
-/// Returns one of the strings at random.
+/// Returns a random string from a non-empty slice.
 fn pick_str<'a>(rng: &mut SimRng, from: &[&'a str]) -> &'a str {
     let pick_str: &&str = rng.pick(from);
     pick_str

@@ -44,7 +44,7 @@ pub struct Record {
 /// The time parameters of a query.
 #[derive(Clone, Copy, Debug)]
 pub enum QueryTime {
-    /// A range query. Log queries cover `[start, end)`. Metric queries are evaluated at the multiples of `step` given by `step_bounds`.
+    /// A range query. Log queries cover `[start, end)`. Metric queries are evaluated at the multiples of `step` that enclose that range.
     Range {
         start: i64,
         end: i64,

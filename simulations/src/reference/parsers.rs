@@ -30,7 +30,7 @@ impl<'a> Json<'a> {
         Self::parse_prefix(text).filter(Self::is_complete)
     }
 
-    /// Like `first`, but also accepts a truncated value.
+    /// Parses a JSON value at the start of the text, even if it is truncated, ignoring what follows.
     pub(super) fn parse_prefix(text: &'a str) -> Option<Self> {
         value(&mut { text })
     }

@@ -13,14 +13,14 @@ const ERROR: &str = "__error__";
 /// The error label value for a failed `unwrap` conversion.
 const UNREADABLE_NUMBER: &str = "SampleExtractionErr";
 
-/// A record's state in the pipeline.
+/// A record's current line and labels as it passes through a LogQL pipeline.
 pub(super) struct PipelineEntry<'a> {
     record: &'a Record,
-    /// The current line.
+    /// The record's line, as modified by the pipeline stages so far.
     pub(super) line: String,
     /// Stream labels and structured metadata. An extracted label with one of these names gets the suffix `_extracted`.
     stored: LabelMap,
-    /// The current labels, including empty ones.
+    /// The record's labels after the pipeline stages so far, including empty ones.
     labels: LabelMap,
     /// Names of the labels that stages have extracted or set.
     written: Vec<String>,
@@ -62,7 +62,7 @@ impl<'a> PipelineEntry<'a> {
         self.labels.contains_key(name)
     }
 
-    /// Undocumented: an empty label counts as absent, as in Prometheus.
+    /// Returns a label's value. Undocumented: an empty label counts as absent, as in Prometheus.
     fn get(&self, name: &str) -> Option<&str> {
         self.labels.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
@@ -71,7 +71,7 @@ impl<'a> PipelineEntry<'a> {
         self.get(name).unwrap_or("")
     }
 
-    /// Undocumented: if there are several errors, the last one wins.
+    /// Sets the `__error__` label. Undocumented: if there are several errors, the last one wins.
     fn fail(&mut self, error: &str) {
         self.labels.insert(ERROR.to_owned(), error.to_owned());
     }

@@ -118,13 +118,13 @@ fn shortest(float: f64) -> String {
 
 #[derive(Clone, Debug, PartialEq)]
 enum Token {
-    /// Literal text outside of actions.
+    /// Literal text outside of `{{ }}`.
     Literal(String),
     Text(String),
     Number(String),
     /// An identifier, `.a.b`, `$a.b`, or punctuation.
     Word(String),
-    /// The end of an action.
+    /// The `}}` that ends a template action.
     End,
 }
 
@@ -450,7 +450,7 @@ impl TemplateExecutor<'_> {
         match (name, arguments) {
             ("__line__", []) => Some(Value::Text(self.line.to_owned())),
             ("__timestamp__", []) => Some(Value::Time(self.timestamp)),
-            // Any time works here, because a query that prints `now` has no deterministic result.
+            // Return the record's timestamp for `now`. Any time works, because a query that prints `now` has no deterministic result.
             ("now", []) => Some(Value::Time(self.timestamp)),
             _ => call_builtin(name, arguments)
                 .or_else(|| call_string_function(name, arguments))

@@ -1,7 +1,7 @@
 //! The log lines that clients write. Each has an id, fields for queries, filler words and a checksum that detects any corruption. Half of
 //! the streams use logfmt, the others JSON.
 //!
-//! Field values depend only on the id, so adding a field does not change any random stream.
+//! Field values depend only on the id, so adding a field does not change any other random choice in a run.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -61,7 +61,7 @@ pub struct LineFields {
     took: &'static str,
     size: &'static str,
     number: &'static str,
-    /// Sent as structured metadata instead of in the line.
+    /// The value of the `trace` field, which is sent as structured metadata instead of in the line.
     pub trace: Option<&'static str>,
 }
 

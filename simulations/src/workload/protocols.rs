@@ -44,7 +44,8 @@ pub(super) fn body(dialect: WireProtocol, made: &[GeneratedRecord]) -> Bytes {
     dialect.encode(&samples.collect::<Vec<_>>())
 }
 
-/// Makes one attempt. A stream connection counts as acknowledged if the node closed it cleanly and, for Fluent, sent an ack.
+/// Sends a body to a node once, with the given protocol. A TCP connection counts as acknowledged if the node closed it cleanly and, for
+/// Fluent, sent an ack.
 pub(super) async fn send(dialect: WireProtocol, node: &Node, body: Bytes) -> Option<HttpResponse> {
     if let Some((path, media)) = dialect.route() {
         let headers = [("content-type", media), ("x-millpond-labels", &LABELS.join(","))];
@@ -60,7 +61,8 @@ pub(super) async fn send(dialect: WireProtocol, node: &Node, body: Bytes) -> Opt
     let framing = if dialect == WireProtocol::Syslog { Framing::Syslog } else { Framing::Forward };
     let preset = DecodeOptions { labels: LABELS.map(str::to_owned).into(), ..DecodeOptions::default() };
     let (relay, mut acks) = (Relay::new(up.http.ingest_handler().clone(), framing, SINGLE_TENANT, preset), Vec::new());
-    // A non-member blocks a syslog connection forever. Two such attempts must fit in the convergence timeout.
+    // A node that is not a cluster member blocks a syslog connection forever, so time out. Two such attempts must fit in the time that the
+    // cluster has to converge.
     let serving = tokio::time::timeout(
         millpond::limits::INGEST_DEADLINE,
         stream::serve(&relay, join(&body[..], &mut acks), pending()),

@@ -1,4 +1,4 @@
-//! Sends random LogQL queries, both during faults and after convergence. `asking` generates the queries and checks the responses.
+//! Sends random LogQL queries, both during faults and after convergence. `query_check` generates the queries and checks the responses.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ enum QueryAttempt {
     Answered(ParsedResponse),
     /// The query was rejected permanently, with the reason.
     Refused(String),
-    /// The query failed temporarily, with the coverage counter to increment.
+    /// The query failed temporarily. Holds the name of the coverage counter for this kind of failure.
     Failed(&'static str),
 }
 

@@ -35,18 +35,18 @@ use wire::{Message, SentTimestamp};
 
 /// The tenant whose streams an operator may limit.
 pub(crate) const STREAM_LIMITED_TENANT: &str = "crowded";
-/// The tenant of the other senders.
+/// The tenant of the senders that have no stream limit.
 const UNLIMITED_TENANT: &str = "senders";
 /// Maximum distinct messages per batch.
 const MESSAGES_MAX: u64 = 5;
 /// Offset of a far-future timestamp, in nanoseconds. It is well beyond any node's clock.
 const AHEAD: i64 = 400 * 86_400 * 1_000_000_000;
-/// Maximum attempts for a chunk that may exceed the stream limit.
+/// Maximum attempts to send a Fluent chunk that may exceed the tenant's limit on log streams.
 const STREAM_LIMITED_ATTEMPTS: u64 = 4;
 /// Size of a connection's buffer. It is large enough that a sender never blocks.
 const CONNECTION_BYTES: usize = 64 << 10;
 
-/// The protocol and behaviour of a sender.
+/// The protocol and behaviour of a simulated syslog, GELF, Fluent or journald client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SenderKind {
     Syslog,
@@ -156,10 +156,10 @@ impl StreamSender {
     /// Sends a new batch. Returns how many copies of it were acknowledged.
     async fn send(&mut self, messages: &[Message]) -> u64 {
         (self.batches, self.attempts) = (self.batches + 1, 0);
-        // A connection without acknowledgements may carry the batch several times.
+        // Senders that expect no acknowledgement may write the same batch several times on one connection.
         let copies = if self.kind.retries() { 1 } else { self.repeats() };
-        // A node without a majority has no trusted time, and keeps a far-future timestamp. A retry on another node may replace that
-        // timestamp, and then counts as a different request.
+        // A node that cannot reach a majority cannot verify its clock, and keeps a far-future timestamp. A retry on another node may
+        // replace that timestamp, and then is not deduplicated.
         let versions =
             if messages.iter().any(|message| matches!(message.time, SentTimestamp::FarAhead(_))) { 2 } else { 1 };
         (0..copies * versions).for_each(|_| self.workload.ledger().sent(messages));
@@ -229,7 +229,7 @@ impl StreamSender {
             outgoing.shutdown().await.expect("the read half is open");
             pending().await
         };
-        // A non-member blocks a connection forever.
+        // A node that is not a cluster member blocks a connection forever, so time out.
         let serving = timeout(limits::INGEST_DEADLINE, stream::serve(&relay, join(incoming, &mut response), pending()));
         let ended_well = tokio::select! {
             biased;

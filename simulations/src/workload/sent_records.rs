@@ -52,7 +52,8 @@ impl SentRecords {
         self.records.iter().map(|(record, _)| record)
     }
 
-    /// Returns the records with timestamps in `[from, to)` in time order, and whether each was acknowledged before `before`.
+    /// Returns the records with timestamps in `[from, to)` in time order, and whether each was acknowledged before the logical time
+    /// `before`.
     pub(super) fn between(&self, from: i64, to: i64, before: LogicalTime) -> impl Iterator<Item = (&Record, bool)> {
         self.by_time.range((from, 0)..(to, 0)).map(move |(_, id)| {
             let (record, stored) = &self.records[usize::try_from(*id).expect("an id is a valid index")];

@@ -68,7 +68,7 @@ async fn send_and_stall(up: &RunningNode, request: Request<Body>, pieces: u64, d
         // Stop reading, but keep the response open.
         std::future::pending().await
     };
-    // The outcome does not matter.
+    // This client only ties up the node's resources, so the result is ignored.
     let _ = timeout(disconnect_after, reading).await;
 }
 

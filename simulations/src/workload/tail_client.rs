@@ -23,7 +23,7 @@ use crate::reference::{Row, apply_pipeline, row};
 /// Maximum number of existing records that a tail returns when it opens.
 const TAIL_LIMIT: u32 = 5_000;
 
-/// A filtered tail.
+/// A tail with a LogQL filter: its call in the history and its query.
 #[derive(Clone, Debug)]
 pub(super) struct FilteredTail {
     call: Event,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use millpond_simulations::fuzz::{FuzzTarget, InputResult};
 
-/// Counts for one kind of input.
+/// How many fuzz inputs of one kind were run and accepted.
 #[derive(Clone, Copy, Debug, Default)]
 struct KindCounts {
     inputs: u64,

@@ -1,4 +1,4 @@
-//! Generates templates, and names the LogQL constructs in a query for coverage statistics.
+//! Generates `line_format` and `label_format` templates, and names the LogQL constructs in a query for coverage statistics.
 
 use millpond::query::ast::{
     Cardinality, Expr, FilterOp, FilterOperand, Grouping, LabelFilter, LabelSelection, LabelSource, LogExpr, MatchOp,
@@ -121,7 +121,7 @@ const TEMPLATE_FRAGMENTS: &[&str] = &[
     "{{ range fromJson \"{\\\"b\\\":2,\\\"a\\\":1}\" }}{{ . }};{{ end }}",
 ];
 
-/// The template functions and keywords that are counted.
+/// The template functions and keywords that coverage statistics count.
 const TEMPLATE_KEYWORDS: &[&str] = &[
     "__line__",
     "__timestamp__",
@@ -236,7 +236,7 @@ fn template_constructs(template: &str, into: &mut Vec<String>) {
     }
 }
 
-/// Returns the names of all counted LogQL constructs.
+/// Returns the names of all LogQL constructs that coverage statistics count.
 pub fn constructs() -> Vec<String> {
     let mut all: Vec<String> = TEMPLATE_KEYWORDS.iter().map(|word| format!("template {word}")).collect();
     let listed = "selector =|selector !=|selector =~|selector !~|filter or|filter or or|filter ip|json|json fields|logfmt|logfmt fields|\

@@ -22,13 +22,13 @@ const KINDS: [&str; 6] = ["json", "json", "logfmt", "logfmt", "plain", "packed"]
 pub struct Batch {
     pub shard: u32,
     pub records: Vec<Record>,
-    /// Whether the shard's head is sealed after this batch.
+    /// Whether the shard's in-memory records are written to a segment after this batch.
     pub seal: bool,
 }
 
 /// Generates batches in arrival order. Timestamps mostly increase, but some records arrive late.
 pub(crate) fn batches(rng: &mut SimRng) -> Vec<Batch> {
-    // Blocks with few lines are searched line by line, so generate enough similar lines to reach the batch search.
+    // Blocks with few lines are searched line by line, so generate enough similar lines to exercise the search over a whole block.
     let similar = rng.one_in(2);
     let (shards, seals) = if similar { (1, 30) } else { (rng.between(1, 3), 5) };
     let count = if similar { rng.between(150, 350) } else { rng.between(30, 90) };
@@ -162,7 +162,7 @@ fn json(rng: &mut SimRng, similar: bool) -> String {
     if rng.one_in(2 * few) {
         line.push_str(r#""method":"twice","9lives":"cat","none":null,"#);
     }
-    // Keep invalid escapes rare, so that some blocks can record that all their escapes are valid.
+    // Keep invalid escapes rare, so that some blocks contain none and are flagged as having only valid escapes.
     let quote = match rng.below(300) {
         0 => r"an \x41",
         1 => r"caf\u00e9 /",

@@ -1,4 +1,4 @@
-//! Generates metric queries. Rankings and comparisons are only applied to exact values.
+//! Generates metric queries. Rankings (`topk`, `bottomk`) and comparisons are only applied to values without floating-point rounding error.
 
 use millpond::query::ast::{
     AggregateOp, BinaryOp, Cardinality, CompareOp, Grouping, LabelFilter, MatchOp, MetricExpr, RangeExpr, RangeOp,
@@ -211,7 +211,7 @@ fn binary(rng: &mut SimRng, op: BinaryOp, left: MetricExpr, right: MetricExpr) -
     }
 }
 
-/// Generates a binary operation between a scalar and a vector. Comparisons only use exact values.
+/// Generates a binary operation between a scalar and a vector. Comparisons only use values without floating-point rounding error.
 fn scalar_binary(rng: &mut SimRng) -> MetricExpr {
     let op = *rng.pick(&BinaryOp::ALL[..12]);
     let compares = matches!(op, BinaryOp::Compare(_));

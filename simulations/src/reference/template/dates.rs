@@ -20,7 +20,7 @@ const MONTHS: [&str; 12] = [
 ];
 const DAYS: [&str; 7] = ["Thursday", "Friday", "Saturday", "Sunday", "Monday", "Tuesday", "Wednesday"];
 
-/// Matches the supported elements of a layout.
+/// A regular expression that matches the supported elements of a Go time layout.
 const PIECES: &str = r"2006|06|January|Jan|01|Monday|Mon|02|_2|15|03|04|05|PM|Z07:00|-07:00|-0700|MST|[.]0+|[.]9+";
 
 /// Converts days since 1970 to year, month and day.
@@ -65,7 +65,7 @@ fn day_of(year: i64, month: i64, day: i64) -> i64 {
     years + (1..month).map(|month| days_of(year, month)).sum::<i64>() + day - 1
 }
 
-/// Formats a time in nanoseconds with a layout.
+/// Formats a time in nanoseconds with a Go time layout, such as `2006-01-02`.
 pub(super) fn format(layout: &str, time: i64) -> String {
     let (seconds, nanoseconds) = (time.div_euclid(1_000_000_000), time.rem_euclid(1_000_000_000));
     let (day, second) = (seconds.div_euclid(DAY), seconds.rem_euclid(DAY));
@@ -99,7 +99,7 @@ pub(super) fn format(layout: &str, time: i64) -> String {
     regex(PIECES).replace_all(layout, piece).into_owned()
 }
 
-/// Parses a time with a layout. Fractional seconds are accepted even if the layout has none.
+/// Parses a time with a Go time layout. Fractional seconds are accepted even if the layout has none.
 fn parse(layout: &str, text: &str) -> Option<i64> {
     let (mut rest, mut from) = (text, 0);
     let [mut year, mut month, mut day, mut hour, mut minute, mut second, mut fraction] = [1970, 1, 1, 0, 0, 0, 0];

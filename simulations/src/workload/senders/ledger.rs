@@ -1,7 +1,7 @@
-//! Tracks the minimum and maximum number of times that each message of the stream protocol senders may be stored.
+//! Tracks the minimum and maximum number of times that each syslog, GELF, Fluent or journald message may be stored.
 //!
-//! The history requires unique record ids, but these senders send duplicates on purpose, so they are counted here instead. The history
-//! still checks that all replicas and reads agree on the record at each offset.
+//! The history of client calls requires unique record ids, but these senders send duplicates on purpose, so they are counted here instead.
+//! The history still checks that all replicas and reads agree on the record at each offset.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ const SHARD_SHIFT: u32 = 28;
 struct Entry {
     message: Message,
     sender: &'static str,
-    /// Number of distinct sends, excluding retries.
+    /// Number of times the message was sent, excluding retries.
     sent: u64,
     acknowledged: u64,
 }
@@ -68,7 +68,7 @@ impl SenderLedger {
         &mut self.entries[usize::try_from(message.number).expect("a message number is a valid index")]
     }
 
-    /// Returns the history id for a stored copy of a message.
+    /// Returns the unique id that the history checker uses for one stored copy of a message.
     ///
     /// # Errors
     /// Fails if the line was never sent, or if its timestamp violates the policy for invalid timestamps.
@@ -82,7 +82,7 @@ impl SenderLedger {
         let is_replaced = (timestamp - EPOCH).abs() < CLOCKS_WITHIN && has_original;
         let is_right = match message.time {
             SentTimestamp::Usable(sent) => is_kept(sent),
-            // A node without a majority cannot tell that a timestamp is in the future.
+            // A node that cannot reach a majority cannot verify its clock, so it may keep a far-future timestamp.
             SentTimestamp::FarAhead(sent) => is_replaced || is_kept(sent),
             SentTimestamp::Unreadable => is_replaced,
         };

@@ -1,5 +1,5 @@
-//! Encodes messages for the stream protocols. `WireProtocol` is not used here, because these senders choose their own chunk ids and cursors, and
-//! may send unparsable timestamps.
+//! Encodes syslog, GELF, Fluent and journald messages. The shared test encoder `WireProtocol` is not used, because these senders choose
+//! their own chunk ids and cursors, and may send unparsable timestamps.
 
 use millpond::protocol::Framing;
 
@@ -29,10 +29,10 @@ impl SentTimestamp {
 
 #[derive(Clone, Debug)]
 pub(super) struct Message {
-    /// The message's number in the ledger. Equal messages have the same number.
+    /// Identifies the message when counting how often it was sent and stored. Equal messages have the same number.
     pub(super) number: u64,
     pub(super) time: SentTimestamp,
-    /// The `service_name` of its stream.
+    /// The `service_name` label of the message's stream.
     pub(super) service: String,
     pub(super) line: String,
 }
