@@ -22,7 +22,7 @@ pub enum Expr {
 /// A stream selector and its pipeline.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct LogExpr {
-    /// A stream must satisfy all matchers.
+    /// The stream selector's label matchers. A stream must satisfy all of them.
     pub matchers: Vec<Matcher>,
     /// The pipeline stages, in source order.
     pub stages: Vec<Stage>,
@@ -67,17 +67,17 @@ pub enum Stage {
 /// A line filter operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FilterOp {
-    /// `|=`
+    /// `|=`: keeps lines that contain a string.
     Contains,
-    /// `!=`
+    /// `!=`: drops lines that contain a string.
     NotContains,
-    /// `|~`, anywhere in the line
+    /// `|~`: keeps lines in which a regular expression matches anywhere.
     Matches,
-    /// `!~`, anywhere in the line
+    /// `!~`: drops lines in which a regular expression matches anywhere.
     NotMatches,
-    /// `|>`, a pattern such as `<_> level=<_>`
+    /// `|>`: keeps lines that match a pattern such as `<_> level=<_>`.
     Pattern,
-    /// `!>`
+    /// `!>`: drops lines that match a pattern.
     NotPattern,
 }
 
@@ -85,7 +85,7 @@ pub enum FilterOp {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LineFilter {
     pub op: FilterOp,
-    /// The operands joined by `or`. Never empty.
+    /// The strings or patterns that the line filter searches for, joined by `or` in the query. Never empty.
     pub alternatives: Vec<FilterOperand>,
 }
 
@@ -139,7 +139,7 @@ pub enum LabelFilter {
     Duration {
         name: String,
         op: CompareOp,
-        /// In nanoseconds.
+        /// The duration to compare the label with, in nanoseconds.
         value: i64,
     },
     /// A comparison with a size such as `20KB`.
@@ -151,9 +151,9 @@ pub enum LabelFilter {
     /// An address match: `name = ip("10.0.0.0/8")`.
     Ip {
         name: String,
-        /// True for `!=`.
+        /// True if the label filter uses `!=` instead of `=`.
         negative: bool,
-        /// The address, range or network.
+        /// The argument of `ip()`: an address, range or network.
         range: String,
     },
     /// A conjunction, written as `and`, `,` or only whitespace.
@@ -199,7 +199,7 @@ pub struct Unwrap {
 /// How an unwrapped label is converted to a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UnwrapConversion {
-    /// Parsed as a float.
+    /// `unwrap label`: the label's value is parsed as a float.
     Number,
     /// `duration(label)`: a duration in seconds.
     Duration,
@@ -313,7 +313,7 @@ pub struct RangeExpr {
     pub window: i64,
     /// Shifts the window into the past, in nanoseconds. Negative values shift it into the future.
     pub offset: i64,
-    /// If `None`, series are grouped by all labels.
+    /// The `by` or `without` clause. If `None`, each distinct label set is its own series.
     pub grouping: Option<Grouping>,
 }
 
@@ -335,7 +335,7 @@ pub enum MetricExpr {
         grouping: Grouping,
         inner: Box<MetricExpr>,
     },
-    /// An arithmetic, comparison or set operation, applied at each point.
+    /// An arithmetic, comparison or set operation between two metric expressions.
     Binary {
         op: BinaryOp,
         /// Whether a comparison returns 0 or 1 instead of filtering.
@@ -352,9 +352,9 @@ pub enum MetricExpr {
         to: String,
         /// The new value, in which `$1` refers to a capture.
         replacement: String,
-        /// The label to read.
+        /// The label whose value `regex` is matched against.
         from: String,
-        /// Must match the whole value of `from`.
+        /// The regular expression of `label_replace`. It must match the whole value of the source label.
         regex: String,
     },
 }
@@ -379,7 +379,7 @@ impl FilterOp {
         matches!(self, Self::Contains | Self::Matches | Self::Pattern)
     }
 
-    /// Whether the alternatives are regular expressions.
+    /// Returns true if this line filter operator takes regular expressions (`|~` and `!~`).
     pub fn is_regex(self) -> bool {
         matches!(self, Self::Matches | Self::NotMatches)
     }
@@ -414,7 +414,7 @@ impl CompareOp {
 }
 
 impl RangeOp {
-    /// All functions, in the order that error messages list them.
+    /// All range aggregation functions, in the order that error messages list them.
     pub const ALL: [Self; 15] = [
         Self::CountOverTime,
         Self::Rate,
@@ -469,7 +469,7 @@ impl RangeOp {
             && !matches!(self, Self::SumOverTime | Self::AbsentOverTime | Self::Rate | Self::RateCounter)
     }
 
-    /// Whether line bytes are counted rather than records.
+    /// Returns true if this range aggregation sums the bytes of the lines instead of counting records.
     pub fn counts_bytes(self) -> bool {
         matches!(self, Self::BytesOverTime | Self::BytesRate)
     }
@@ -481,7 +481,7 @@ impl RangeOp {
 }
 
 impl AggregateOp {
-    /// All functions, in the order that error messages list them.
+    /// All vector aggregation and sorting functions, in the order that error messages list them.
     pub const ALL: [Self; 12] = [
         Self::Sum,
         Self::Count,

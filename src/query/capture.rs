@@ -9,10 +9,10 @@ use memchr::memmem::Finder;
 /// An invalid pattern expression.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PatternExprError {
-    /// The parser would extract nothing.
+    /// A `| pattern` expression has no named capture, so it would extract nothing.
     #[error("at least one named capture, such as <name>, is required")]
     NoName,
-    /// A filter has a named capture.
+    /// A pattern in a line filter (`|>` or `!>`) has a named capture.
     #[error("named captures such as <{0}> are not allowed in a filter; write <_>")]
     NamedCaptureInFilter(String),
     /// Two captures are adjacent, so the end of the first is ambiguous.
@@ -98,7 +98,7 @@ impl PatternExpr {
     /// Returns true if the whole line matches.
     pub fn is_match(&self, line: impl AsRef<[u8]>) -> bool {
         let mut rest = line.as_ref();
-        // The minimum length of the capture before the next literal.
+        // The minimum number of bytes that the preceding `<_>` must match before the next literal: 1, or 0 if there is no capture.
         let mut gap = 0;
         for (at, part) in self.parts.iter().enumerate() {
             let PatternPiece::Literal(literal) = part else {

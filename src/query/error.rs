@@ -56,13 +56,13 @@ pub enum ParseCause {
     /// A scalar operand of a set operator.
     #[error("unexpected literal for {side} leg of logical/set binary operation ({op})")]
     LiteralInSet { side: String, op: String },
-    /// A modifier that the operator does not support.
+    /// A modifier, such as `bool` or `group_left`, on a binary operator that does not support it.
     #[error("{word} is not allowed with {op:?}: it requires {allowed}")]
     Modifier {
-        /// The modifier.
+        /// The modifier, such as `bool` or `group_left`.
         word: String,
         op: String,
-        /// Describes what the modifier applies to.
+        /// Describes the operators or operands that the modifier requires, such as "a comparison".
         allowed: String,
     },
     /// A label that appears in two lists of one operator, or in two assignments of one stage.
@@ -90,7 +90,7 @@ pub enum ParseCause {
     /// An invalid stage argument, such as a template, JSON path or IP range.
     #[error("invalid {what} {text:?}: {why}")]
     Text {
-        /// The kind of argument.
+        /// The kind of argument, such as "template" or "JSON path".
         what: String,
         text: String,
         why: String,
@@ -98,7 +98,7 @@ pub enum ParseCause {
     /// The query exceeds a limit on the number of some element.
     #[error("too many {what}: at most {max} in one query")]
     TooMany {
-        /// The kind of element.
+        /// The element that the query has too many of, such as "regular expressions".
         what: String,
         max: usize,
     },
@@ -129,9 +129,9 @@ pub enum QueryError {
     /// The query is not valid LogQL, or not supported by this version.
     #[error("parse error at line {line}, col {column}: {cause}")]
     Parse {
-        /// The 1-based line.
+        /// The 1-based line number in the query text.
         line: u32,
-        /// The 1-based column, in characters.
+        /// The 1-based column in the query text, in characters.
         column: u32,
         cause: ParseCause,
     },
@@ -164,7 +164,7 @@ pub enum QueryError {
     Pipeline {
         /// The value of `__error__`.
         error: String,
-        /// All labels of the record.
+        /// All labels of the record that had the pipeline error.
         series: String,
     },
     /// Vector matching found several series on a side that allows only one.
@@ -173,7 +173,7 @@ pub enum QueryError {
          [{first}, {second}];many-to-many matching not allowed: matching labels must be unique on one side"
     )]
     ManyToMany {
-        /// The labels of the match group.
+        /// The label values on which the duplicate series were matched.
         group: String,
         side: OperandSide,
         /// The labels of the first duplicate series.
@@ -229,7 +229,7 @@ pub enum QueryError {
     /// A request or partial result from another node could not be decoded.
     #[error("a node sent a {what} that this version cannot read (version byte {version:?}): {why}")]
     Codec {
-        /// The kind of message.
+        /// The kind of message that could not be decoded, such as "request" or "partial result".
         what: String,
         /// The message's version byte.
         version: Option<u8>,

@@ -7,19 +7,19 @@
 
 use serde::{Deserialize, Serialize};
 
-/// 2^-64
+/// 2^-64. Inputs are multiplied by this so that intermediate sums cannot overflow.
 const SCALE: f64 = 1.0 / 18_446_744_073_709_551_616.0;
 
-/// An exact sum.
+/// A sum of floats that is kept without rounding error, so it does not depend on the order of additions.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ExactSum {
-    /// Scaled, non-overlapping, non-zero components in order of increasing magnitude.
+    /// Floats whose exact sum is the total times 2^-64. They are non-zero, have no overlapping bits, and increase in magnitude.
     parts: Vec<f64>,
     /// The sum of the non-finite inputs, or 0 if there were none.
     beyond: f64,
 }
 
-/// Returns the rounded sum and its rounding error.
+/// Returns `a + b` as a float, and the rounding error of that addition.
 fn two_sum(a: f64, b: f64) -> (f64, f64) {
     let sum = a + b;
     let of_b = sum - a;
@@ -45,7 +45,8 @@ impl ExactSum {
         self.parts.capacity() * size_of::<f64>()
     }
 
-    /// Adds the exact product of two scaled numbers. Neither the product nor its lowest bit may overflow or underflow.
+    /// Adds `a * b` without rounding error. The caller has already applied `SCALE`. Neither the product nor its lowest bit may overflow or
+    /// underflow.
     fn grow_product(&mut self, a: f64, b: f64) {
         let product = a * b;
         self.grow(a.mul_add(b, -product));
@@ -68,7 +69,8 @@ impl ExactSum {
         }
     }
 
-    /// Returns the scaled sum, rounded once. If the largest components leave a tie, the sign of the next one breaks it.
+    /// Rounds the exact sum to one float, still multiplied by `SCALE`. If the largest components fall halfway between two floats, the sign
+    /// of the next component breaks the tie.
     fn rounded(&self) -> f64 {
         let mut parts = self.parts.iter().rev().copied();
         let mut sum = parts.next().unwrap_or(0.0);

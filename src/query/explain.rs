@@ -11,7 +11,7 @@ use super::partial::{PruningStats, ScanStats, ShardReadInfo, SkipCounts};
 use super::plan::{Query, ShardOperation, ShardRequest};
 use super::responses::QueryTimings;
 
-/// The statistics of one partial result.
+/// The scan statistics and timings that one shard reported with one partial result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartialStats {
     pub shard: ShardId,
@@ -26,12 +26,12 @@ pub struct PartialStats {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueryExplanation {
     query: String,
-    /// The kind and log expression of each shard request.
+    /// For each request sent to the shards, its kind (such as "records") and its selector and pipeline as LogQL.
     requests: Vec<(&'static str, String)>,
     parts: Vec<PartialStats>,
 }
 
-/// Statistics summed over partial results.
+/// Scan statistics and timings, summed over the shards' partial results.
 #[derive(Clone, Default)]
 struct StatsTotals {
     parts: u64,

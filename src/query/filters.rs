@@ -14,7 +14,7 @@ use regex_automata::util::syntax;
 use regex_syntax::hir::literal::{Extractor, Literal, Seq};
 use regex_syntax::hir::{Hir, HirKind, Look};
 
-use super::ast::{FilterOp, FilterOperand as Wanted, LineFilter, MatchOp, Matcher, Stage};
+use super::ast::{FilterOp, FilterOperand, LineFilter, MatchOp, Matcher, Stage};
 use super::capture::PatternExpr;
 use super::error::{ParseCause, QueryError};
 use super::ip::IpRange;
@@ -93,7 +93,7 @@ fn simple_matcher(pattern: &str) -> Option<ValueMatcher> {
 pub struct LabelPattern {
     name: String,
     value: ValueMatcher,
-    /// False for `!=` and `!~`.
+    /// False if the label matcher is negated (`!=` and `!~`).
     positive: bool,
 }
 
@@ -142,9 +142,9 @@ const PREFILTER_LITERAL_BYTES_MIN: usize = 3;
 /// A line filter that searches for any of several substrings.
 #[derive(Clone, Debug)]
 struct SubstringFilter {
-    /// `None` if one of the substrings is empty and so matches every line.
+    /// The substrings to search for. `None` if one of them is empty and so matches every line.
     needles: Option<Box<Needles>>,
-    /// Whether matching lines are kept or dropped.
+    /// True if matching lines are kept, false if they are dropped.
     positive: bool,
 }
 
@@ -215,19 +215,19 @@ impl LineMatcher {
     }
 }
 
-/// One compiled `or` alternative of a line filter.
+/// One compiled operand of a line filter, such as `"a"` in `|= "a" or "b"`.
 enum Alternative {
     SubstringFilter(Vec<Vec<u8>>),
     LineMatcher(LineMatcher),
 }
 
 impl Alternative {
-    fn new(op: FilterOp, wanted: &Wanted) -> Result<Self, QueryError> {
+    fn new(op: FilterOp, wanted: &FilterOperand) -> Result<Self, QueryError> {
         Ok(match (op, wanted) {
-            (FilterOp::Contains | FilterOp::NotContains, Wanted::Text(text)) => {
+            (FilterOp::Contains | FilterOp::NotContains, FilterOperand::Text(text)) => {
                 Self::SubstringFilter(vec![text.as_bytes().to_vec()])
             }
-            (FilterOp::Matches | FilterOp::NotMatches, Wanted::Text(text)) => {
+            (FilterOp::Matches | FilterOp::NotMatches, FilterOperand::Text(text)) => {
                 // In lines, unlike in label values, `.` does not match a newline.
                 let hir = hir(text, syntax::Config::new())?;
                 // If the regex matches only a few fixed strings, a substring search is faster.
@@ -239,28 +239,28 @@ impl Alternative {
                     }
                 }
             }
-            (FilterOp::Pattern | FilterOp::NotPattern, Wanted::Text(text)) => {
+            (FilterOp::Pattern | FilterOp::NotPattern, FilterOperand::Text(text)) => {
                 let pattern = PatternExpr::filter(text).map_err(|why| invalid_argument("pattern", text, why))?;
                 Self::LineMatcher(LineMatcher::Pattern(pattern))
             }
-            (FilterOp::Contains | FilterOp::NotContains, Wanted::Ip(text)) => {
+            (FilterOp::Contains | FilterOp::NotContains, FilterOperand::Ip(text)) => {
                 Self::LineMatcher(LineMatcher::Ip(IpRange::new(text).map_err(|why| invalid_argument("ip", text, why))?))
             }
-            (FilterOp::Matches | FilterOp::NotMatches | FilterOp::Pattern | FilterOp::NotPattern, Wanted::Ip(text)) => {
+            (FilterOp::Matches | FilterOp::NotMatches | FilterOp::Pattern | FilterOp::NotPattern, FilterOperand::Ip(text)) => {
                 return Err(invalid_argument("ip", text, "ip() line filters support only |= and !="));
             }
         })
     }
 }
 
-/// A line filter with at least one regex, pattern or IP alternative.
+/// A line filter that needs more than a substring search: at least one of its operands is a regex, pattern or IP range.
 #[derive(Clone, Debug)]
 struct LinePattern {
     needles: Vec<LineMatcher>,
-    /// The filter's substring alternatives.
+    /// The operands of this line filter that are plain substrings.
     texts: Option<SubstringFilter>,
     positive: bool,
-    /// The longest substring that every passing line contains. Every match includes it.
+    /// The longest substring that a line must contain to pass the filter. It lies within every match, so it serves as a prefilter.
     text: Option<memmem::Finder<'static>>,
 }
 
@@ -290,11 +290,12 @@ impl LinePattern {
     }
 }
 
-/// The maximum number of regex matches to examine in a line template.
+/// The maximum number of regex matches to examine in a line template, which is the text that similar lines of a block have in common.
 const TEMPLATE_MATCHES_MAX: usize = 4;
 
-/// Returns true if a match in a line template does not depend on any variable (marked by bytes 0 and 1). This includes one byte on each
-/// side, because regex assertions look at the adjacent character.
+/// Returns true if the regex match `found` lies in the constant text of a line template, so that it holds for every line with that
+/// template. Bytes 0 and 1 mark the template's variables. One byte on each side is checked too, because regex assertions look at the
+/// adjacent character.
 fn is_constant(template: &[u8], found: std::ops::Range<usize>) -> bool {
     let around = found.start.saturating_sub(1)..(found.end + 1).min(template.len());
     template[around].iter().all(|byte| *byte > 1) || mutant!(VariableTakenForConstant)
@@ -339,7 +340,7 @@ impl LinePredicate for LinePattern {
 pub struct LineFilters {
     /// Substring filters, with the likely most selective first.
     texts: Vec<SubstringFilter>,
-    /// Prefilters: substrings that a line must contain to pass `others`.
+    /// Substrings that a line must contain to pass the regex and pattern filters. They are searched for first, because that is cheaper.
     required: Vec<memmem::Finder<'static>>,
     others: Vec<LinePattern>,
 }
@@ -382,7 +383,8 @@ impl LineFilters {
         // Search for the longest substring first. Most blocks lack it, and short ones are slower to search for.
         let required = text.filter(|_| !others.is_empty()).into_iter().chain(others.iter().map(Vec::as_slice));
         self.required.extend(required.map(|text| memmem::Finder::new(&text).into_owned()));
-        // Rows that reach the pattern then already contain its substring. Searching again only helps if the match length is bounded.
+        // After these prefilters, every remaining line contains the longest substring. Searching for it again only helps if the match
+        // length is bounded, so that the regex can run on just the text around it.
         if !others.is_empty() && pattern.context_bytes().is_none() {
             pattern.text = None;
         }
@@ -399,7 +401,8 @@ impl LineFilters {
         self.texts.iter().all(|texts| texts.matches_line(line)) && self.others.iter().all(|filter| filter.matches(line))
     }
 
-    /// Returns the ids that every passing line contains.
+    /// Returns the fingerprints of the identifiers, such as trace IDs, that a line must contain to pass. Blocks that lack them can be
+    /// skipped.
     pub fn ids(&self) -> IdMinimizers {
         let mut ids = IdMinimizers::default();
         let others = self.others.iter().filter_map(|filter| filter.text.as_ref());
@@ -413,7 +416,7 @@ impl LineFilters {
         ids
     }
 
-    /// Removes the rows whose line does not pass.
+    /// Removes from `rows` the records whose line fails a line filter.
     pub fn filter_rows(&self, records: &RecordReader, rows: &mut RowSelection) -> Result<(), BlockError> {
         for texts in &self.texts {
             if rows.is_empty() {
@@ -514,7 +517,7 @@ mod tests {
         assert!(line_regex(r"(\pL{200}){200}").is_err());
     }
 
-    fn filters(op: FilterOp, alternatives: Vec<Wanted>) -> Result<LineFilters, QueryError> {
+    fn filters(op: FilterOp, alternatives: Vec<FilterOperand>) -> Result<LineFilters, QueryError> {
         LineFilters::new(&[Stage::Filter(LineFilter { op, alternatives })])
     }
 
@@ -563,7 +566,7 @@ mod tests {
             (FilterOp::Matches, "from [37]"),
             (FilterOp::Contains, r#""x" "c"#),
         ] {
-            let filters = filters(op, vec![Wanted::Text(text.into())]).unwrap();
+            let filters = filters(op, vec![FilterOperand::Text(text.into())]).unwrap();
             for rows in [0..40, 0..9] {
                 let expected: Vec<u32> =
                     rows.clone().filter(|row| filters.matches(lines[*row as usize].as_bytes())).collect();
@@ -592,8 +595,8 @@ mod tests {
     #[test]
     fn patterns_and_addresses_filter_lines() {
         let (push, get) = ("POST /push 200 from 10.0.0.1", "GET /query 500 from 192.168.4.7:80");
-        let pattern = |text: &str| Wanted::Text(text.into());
-        let ip = |text: &str| Wanted::Ip(text.into());
+        let pattern = |text: &str| FilterOperand::Text(text.into());
+        let ip = |text: &str| FilterOperand::Ip(text.into());
         for (op, alternatives, want) in [
             (FilterOp::Pattern, vec![pattern("POST <_> 200 <_>")], [true, false]),
             (FilterOp::NotPattern, vec![pattern("POST <_> 200 <_>")], [false, true]),
@@ -615,16 +618,16 @@ mod tests {
     #[test]
     fn invalid_filters_are_rejected_with_a_reason() {
         for (op, wanted, want) in [
-            (FilterOp::Pattern, Wanted::Text("<name>".into()), "named captures such as <name>"),
+            (FilterOp::Pattern, FilterOperand::Text("<name>".into()), "named captures such as <name>"),
             (
                 FilterOp::NotPattern,
-                Wanted::Text("<_><_>".into()),
+                FilterOperand::Text("<_><_>".into()),
                 "consecutive captures must be separated by literal text",
             ),
-            (FilterOp::Contains, Wanted::Ip("10.0.0".into()), "expected an address"),
-            (FilterOp::Matches, Wanted::Ip("10.0.0.0/8".into()), "only |= and !="),
-            (FilterOp::Pattern, Wanted::Ip("10.0.0.0/8".into()), "only |= and !="),
-            (FilterOp::Matches, Wanted::Text("(a".into()), "unclosed group"),
+            (FilterOp::Contains, FilterOperand::Ip("10.0.0".into()), "expected an address"),
+            (FilterOp::Matches, FilterOperand::Ip("10.0.0.0/8".into()), "only |= and !="),
+            (FilterOp::Pattern, FilterOperand::Ip("10.0.0.0/8".into()), "only |= and !="),
+            (FilterOp::Matches, FilterOperand::Text("(a".into()), "unclosed group"),
         ] {
             let error = filters(op, vec![wanted]).unwrap_err().to_string();
             assert!(error.contains(want), "{error}");
@@ -636,14 +639,14 @@ mod tests {
         assert!(!matcher(MatchOp::Matches, r"\d\w").matches("٣é"));
         assert!(matcher(MatchOp::Matches, r"\d\w").matches("3e"));
         assert!(line_regex(r"\bfoo\B").is_ok_and(|regex| regex.is_match("éfoobar") && !regex.is_match("foo é")));
-        let json = filters(FilterOp::Matches, vec![Wanted::Text(r#"{"level":"(warn|error)"#.into())]).unwrap();
+        let json = filters(FilterOp::Matches, vec![FilterOperand::Text(r#"{"level":"(warn|error)"#.into())]).unwrap();
         assert!(json.matches(br#"{"level":"error"}"#) && !json.matches(br#"{"level":"info"}"#));
     }
 
     #[test]
     fn a_dot_in_a_line_filter_matches_a_newline_only_with_the_s_flag() {
         let matches = |regex: &str, line: &str| {
-            filters(FilterOp::Matches, vec![Wanted::Text(regex.into())]).unwrap().matches(line.as_bytes())
+            filters(FilterOp::Matches, vec![FilterOperand::Text(regex.into())]).unwrap().matches(line.as_bytes())
         };
         assert!(matches("panic.*main", "panic: main") && !matches("panic.*main", "panic: x\n at main"));
         assert!(matches("(?s)panic.*main", "panic: x\n at main") && !matches("(?s)panic.*main", "panic: x\n at other"));
@@ -674,7 +677,7 @@ mod tests {
                 line[from..(from + length).min(line.len())].to_owned()
             };
             let texts: Vec<String> = parts.iter().map(part).collect();
-            let filters = filters(op, texts.iter().map(|text| Wanted::Text(text.clone())).collect()).unwrap();
+            let filters = filters(op, texts.iter().map(|text| FilterOperand::Text(text.clone())).collect()).unwrap();
             let passes = |line: &String| texts.iter().any(|text| line.contains(text)) == op.is_positive();
             let expected: Vec<u32> = (0..).zip(&lines).filter(|(_, line)| passes(line)).map(|(row, _)| row).collect();
             let all: Vec<u32> = (0..lines.len() as u32).collect();
@@ -690,7 +693,7 @@ mod tests {
             other in "[ab]{0,2}",
             op in prop::sample::select(vec![FilterOp::NotContains, FilterOp::Contains, FilterOp::Matches]),
         ) {
-            let text = |text: &str| Wanted::Text(text.to_owned());
+            let text = |text: &str| FilterOperand::Text(text.to_owned());
             let filters = [
                 Stage::Filter(LineFilter { op: FilterOp::Contains, alternatives: vec![text(&needle)] }),
                 Stage::Filter(LineFilter { op, alternatives: vec![text(&other), text("abab")] }),

@@ -11,7 +11,7 @@ pub enum IpError {
     /// The argument is not an address, a range or a CIDR network.
     #[error("expected an address, a range such as 10.0.0.1-10.0.0.9 or a network such as 10.0.0.0/8")]
     Syntax,
-    /// The prefix is longer than the address.
+    /// The CIDR prefix length exceeds the number of bits in the address.
     #[error("the prefix length exceeds {0}")]
     Prefix(u8),
     /// The ends of a range are reversed or of different address families.

@@ -56,7 +56,7 @@ impl TextPosition {
     }
 }
 
-/// Each symbol is listed before its prefixes, so that the longest match wins.
+/// The operators and punctuation of LogQL. Each is listed before its prefixes, so that the longest match wins.
 const SYMBOLS: [&str; 27] = [
     "|=", "|~", "|>", "!=", "!~", "!>", "=~", "==", ">=", "<=", "{", "}", "(", ")", "[", "]", ",", "=", "|", "+", "-",
     "*", "/", "%", "^", "<", ">",

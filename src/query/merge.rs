@@ -46,7 +46,7 @@ pub struct ResultRecord {
 pub enum ResultData {
     /// Records, in the requested direction.
     Records(Vec<ResultRecord>),
-    /// The series of a range query, sorted by labels.
+    /// The evaluation times and the series of a range query. The series are sorted by labels.
     Matrix(EvalPoints, Vec<Series>),
     /// The values of an instant query, sorted by labels unless the query uses `sort`.
     Vector(i64, Vec<(Labels, f64)>),
@@ -75,18 +75,18 @@ pub struct QueryResult {
 
 type Counts = BTreeMap<Labels, Vec<(u32, u64)>>;
 
-/// The merged results for one range aggregation.
+/// The shards' partial results for one range aggregation, merged per series.
 #[derive(Debug)]
 enum RangeAccumulator {
     Counts(Counts),
-    /// Folds per series, all of the given kind.
+    /// The partial aggregates of unwrapped values for each series, and the kind of aggregate that they all are.
     Folds(FoldKind, BTreeMap<Labels, Folds>),
 }
 
 #[derive(Debug)]
 enum MergeState {
     Records(Vec<ResultRecord>),
-    /// One entry per shard request.
+    /// For a metric query, one accumulator per range aggregation, in the order of the shard requests.
     Ranges(Vec<RangeAccumulator>),
     Texts(BTreeSet<String>),
     Series(BTreeSet<Labels>),
@@ -106,7 +106,7 @@ pub struct ResultMerger {
     missing: Vec<(ShardId, String)>,
     partial_stats: Option<Vec<PartialStats>>,
     bytes: usize,
-    /// The number of individually buffered samples.
+    /// The number of samples held individually in memory, for `quantile_over_time` and `rate_counter`.
     numbers: usize,
 }
 
@@ -170,7 +170,8 @@ impl ResultMerger {
         Self { partial_stats: explain.then(Vec::new), ..self }
     }
 
-    /// Sets the records to exclude. They are fixed once per query, so that all shards use the same retention cutoff.
+    /// Sets the records that retention rules hide from the query. They are determined once per query, so that all shards use the same
+    /// cutoff.
     #[must_use]
     pub fn with_hidden(self, hidden: Vec<HiddenRecords>) -> Self {
         Self { hidden, ..self }
@@ -248,7 +249,7 @@ impl ResultMerger {
         self.bytes
     }
 
-    /// Records a missing shard, if the caller allows partial results.
+    /// Notes that a shard could not be read and is missing from the result. Only for queries that allow incomplete results.
     pub fn add_missing_shard(&mut self, shard: ShardId, why: String) {
         self.missing.push((shard, why));
     }
@@ -284,7 +285,8 @@ pub(super) fn record_bytes(record: &ResultRecord) -> usize {
     record.line.len() + pairs_bytes(&record.metadata) + pairs_bytes(&record.parsed) + ITEM_BYTES
 }
 
-/// Adds a shard's records. Returns the position to continue after, if its remaining records could be within the limit.
+/// Merges a shard's records into `held`. If the shard's result was truncated and its remaining records could be within the query's limit,
+/// returns the timestamp and offset to continue after.
 fn add_records(
     held: &mut Vec<ResultRecord>,
     shard: ShardId,
@@ -411,7 +413,7 @@ fn add_folds(held: &mut BTreeMap<Labels, Folds>, series: FoldSeries) {
     }
 }
 
-/// Returns the labels for `absent_over_time`: those whose only matcher is an equality.
+/// Returns the labels of the series that `absent_over_time` produces: those that appear once in the selector, with `=`.
 fn equal_labels(range: &RangeExpr) -> Labels {
     let matchers = &range.logs.matchers;
     let is_unique = |name: &str| matchers.iter().filter(|matcher| matcher.name == name).count() == 1;

@@ -30,7 +30,7 @@ pub(super) fn pairs(labels: &Labels) -> Pairs {
 /// A record that matched the query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartialRecord {
-    /// An index into [`PartialRecords::streams`].
+    /// The record's stream, as an index into [`PartialRecords::streams`].
     pub stream: u32,
     pub offset: u64,
     /// Nanoseconds since the Unix epoch.
@@ -57,25 +57,27 @@ pub struct PartialRecords {
     pub streams: Vec<PartialStream>,
     /// The records, in the requested order.
     pub records: Vec<PartialRecord>,
-    /// False if the result was truncated before reaching the limit. The caller then continues after the last record.
+    /// False if the shard truncated its result before reaching the query's record limit. The caller then requests the records after the
+    /// last one.
     pub complete: bool,
     /// For reads by offset, the offset to continue from. All matching records before it are included.
     pub next: u64,
 }
 
-/// One series of counts.
+/// One shard's record or byte counts for one series of a metric query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CountSeries {
     pub labels: Pairs,
-    /// Point indexes and counts, in ascending order. Points with no records are omitted, but a byte count of 0 from empty lines is kept.
+    /// Pairs of an evaluation step's index and the count in its window, in ascending order. Steps with no records are omitted, but a byte
+    /// count of 0 from empty lines is kept.
     pub points: Vec<(u32, u64)>,
 }
 
-/// One series of unwrapped values.
+/// One shard's partial aggregates of unwrapped values for one series of a metric query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FoldSeries {
     pub labels: Pairs,
-    /// The partial aggregate for each range of points, in ascending order.
+    /// Partial aggregates, each with the range of evaluation steps whose windows contain its samples. In ascending order.
     pub folds: Vec<(PointRange, Fold)>,
 }
 
@@ -100,19 +102,19 @@ pub enum PartialData {
 pub struct ScanStats {
     /// Records that matched the time range and stream selector.
     pub records: u64,
-    /// The uncompressed size of the blocks that contain those records.
+    /// The uncompressed size of the blocks that contain records matching the time range and stream selector.
     pub bytes: u64,
-    /// Blocks and batches that were read.
+    /// The number of segment blocks and in-memory record batches that were read.
     pub chunks: u64,
-    /// The part of `records` that was in the head.
+    /// The number of scanned records that were in the head (in memory, not yet in a segment).
     pub head_records: u64,
-    /// The part of `bytes` that was in the head.
+    /// The number of scanned bytes that were in the head (in memory, not yet in a segment).
     pub head_bytes: u64,
-    /// The part of `chunks` that was in the head.
+    /// The number of record batches that were read from the head (in memory, not yet in a segment).
     pub head_chunks: u64,
     /// Blocks that matched the time range and stream selector, whether or not they were read.
     pub blocks_matched: u64,
-    /// Like `blocks_matched`, for batches in the head.
+    /// In-memory record batches that matched the time range and stream selector, whether or not they were read.
     pub batches_matched: u64,
     /// The on-disk size of the blocks that were read.
     pub compressed: u64,
@@ -145,17 +147,17 @@ fn saturating_add_all<const N: usize>(sums: [(&mut u64, u64); N]) {
 /// Counts the segments, blocks or batches that a scan considered, and those it skipped by reason. Each is counted under at most one reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SkipCounts {
-    /// The total number considered.
+    /// The number of segments, blocks or batches that the scan considered, including those it skipped.
     pub all: u64,
-    /// Skipped as outside the time or offset range.
+    /// The number skipped because they lie outside the query's time or offset range.
     pub out_of_range: u64,
-    /// Skipped as containing no matching stream.
+    /// The number skipped because they contain no stream that matches the selector.
     pub of_other_streams: u64,
-    /// Skipped as hidden by a retention rule.
+    /// The number skipped because a retention rule hides their records.
     pub hidden: u64,
-    /// Skipped as containing only records past the limit.
+    /// The number skipped because all their records sort past the query's record limit.
     pub beyond_limit: u64,
-    /// Skipped as lacking an id that the line filters require.
+    /// The number skipped because they lack an identifier, such as a trace ID, that the line filters search for.
     pub without_ids: u64,
 }
 
@@ -172,13 +174,13 @@ impl SkipCounts {
     }
 }
 
-/// Pruning statistics of a scan. A segment counts as skipped if all of its blocks are. Its reason is `hidden` if that applies to any block,
-/// and otherwise `of_other_streams` if that applies to any block.
+/// Counts of the segments, blocks and batches that a scan skipped without reading them, by reason. A segment counts as skipped if all of
+/// its blocks are. Its reason is `hidden` if that applies to any block, and otherwise `of_other_streams` if that applies to any block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PruningStats {
     pub segments: SkipCounts,
     pub blocks: SkipCounts,
-    /// Batches in the head.
+    /// The skip counts for record batches in the head (in memory, not yet in a segment).
     pub batches: SkipCounts,
 }
 
@@ -197,9 +199,9 @@ pub struct ShardReadInfo {
     pub node: Option<NodeId>,
     /// Whether the replica was read as the leader.
     pub leads: bool,
-    /// The round-trip time, as measured by the querier.
+    /// The round-trip time of the shard request in microseconds, measured by the node that merges the query.
     pub asked: u64,
-    /// The time spent getting a read view from the replica.
+    /// The microseconds spent getting a consistent view of the shard's head and segments from the replica.
     pub view: u64,
     /// The time spent waiting for a worker thread.
     pub waited: u64,
@@ -251,7 +253,7 @@ impl PartialResult {
             }
             PartialData::Texts(texts) => texts.iter().map(|text| text.len() + ITEM_BYTES).sum(),
             PartialData::Series(sets) => sets.iter().map(set).sum(),
-            // An overview is small and has many parts, so use its encoded size as the estimate.
+            // Volume, field and pattern results are small but deeply nested, so use the encoded size as the estimate.
             PartialData::Overview(found) => encode(found).len(),
         }
     }

@@ -2,9 +2,9 @@
 //!
 //! Times are nanoseconds since the Unix epoch. Log queries cover [start, end). The window of a metric query at time t is (t - window, t].
 //!
-//! On the wire, a request or a [`Partial`](super::partial::Partial) is a version byte (3) followed by MessagePack, with structs encoded as
-//! arrays. The last fields of a request are `hidden` and `tenant_label`. Trailing defaults are omitted so that older versions can decode
-//! it.
+//! On the wire, a request or a [`PartialResult`](super::partial::PartialResult) is a version byte (3) followed by MessagePack, with structs
+//! encoded as arrays. The last fields of a request are `hidden` and `tenant_label`. Trailing defaults are omitted so that older versions
+//! can decode it.
 
 use std::ops::RangeInclusive;
 
@@ -67,9 +67,9 @@ pub struct LogQuery {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EvalPoints {
     pub start: i64,
-    /// Always positive.
+    /// The time between evaluations, in nanoseconds. Always positive.
     pub step: i64,
-    /// Always positive.
+    /// The number of evaluation times. Always positive.
     pub count: u32,
 }
 
@@ -79,7 +79,7 @@ impl EvalPoints {
         self.start.saturating_add(self.step.saturating_mul(i64::from(point)))
     }
 
-    /// Shifts the points into the past by `offset`. Returns `None` on overflow.
+    /// Shifts the evaluation times into the past by `offset`. Returns `None` on overflow.
     fn earlier(&self, offset: i64) -> Option<Self> {
         let points = Self { start: self.start.checked_sub(offset)?, ..*self };
         points.is_valid().then_some(points)
@@ -97,7 +97,7 @@ impl EvalPoints {
         self.at(self.count - 1)
     }
 
-    /// Returns the time range covered by the windows of all points.
+    /// Returns the range of record timestamps that fall in the sliding window of at least one evaluation time.
     pub fn covered_range(&self, window: i64) -> RangeInclusive<i64> {
         self.start.saturating_sub(window).saturating_add(1)..=self.end()
     }
@@ -121,7 +121,7 @@ pub struct CountQuery {
     /// The window length, always positive.
     pub window: i64,
     pub points: EvalPoints,
-    /// If `None`, series are grouped by all labels and metadata fields.
+    /// The `by` or `without` clause that the shard applies. If `None`, series are grouped by all labels and metadata fields.
     pub grouping: Option<Grouping>,
 }
 
@@ -135,11 +135,11 @@ pub struct UnwrapQuery {
     /// The window length, always positive.
     pub window: i64,
     pub points: EvalPoints,
-    /// If `None`, series are grouped by all labels and metadata fields.
+    /// The `by` or `without` clause that the shard applies. If `None`, series are grouped by all labels and metadata fields.
     pub grouping: Option<Grouping>,
 }
 
-/// The kind of result of a [`StreamsQuery`].
+/// The kind of result that a query about streams returns: label names, the values of one label, or label sets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StreamsResultKind {
     /// Label names.
@@ -150,7 +150,8 @@ pub enum StreamsResultKind {
     Series,
 }
 
-/// A query for the streams that have records in [start, end), at the precision of block summaries.
+/// A query for the streams that have records in [start, end). The time range is checked against the time bounds of blocks, not of
+/// individual records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamsQuery {
     pub want: StreamsResultKind,
@@ -174,7 +175,7 @@ impl StreamsQuery {
 /// A request for records in offset order.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct OffsetQuery {
-    /// If `None`, all records match.
+    /// The selector and pipeline that records must match. If `None`, all records match.
     pub logs: Option<LogExpr>,
     /// The offset to start at. `None` means the first retained offset.
     pub from: Option<u64>,
@@ -185,15 +186,15 @@ pub struct OffsetQuery {
 /// The operation that a shard request performs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ShardOperation {
-    /// Records by time.
+    /// Returns the matching records in timestamp order.
     Records(LogQuery),
-    /// Counts over time.
+    /// Counts records or bytes per series in sliding windows.
     Counts(CountQuery),
     /// Aggregates of unwrapped values over time.
     Numbers(UnwrapQuery),
-    /// Labels and series.
+    /// Lists label names, label values or series.
     Streams(StreamsQuery),
-    /// Records by offset.
+    /// Returns the matching records in offset order.
     Offsets(OffsetQuery),
     /// Volume, detected fields or patterns.
     Overview(OverviewOperation),
@@ -205,10 +206,10 @@ pub struct ShardRequest {
     /// The tenant, or several as `a|b` (tenant names cannot contain `|`). `None` means all tenants, for operators and repair.
     pub tenant: Option<String>,
     pub want: ShardOperation,
-    /// Records to exclude even if they match.
+    /// Records that retention rules hide, which the shard excludes even if they match.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hidden: Vec<HiddenRecords>,
-    /// Whether streams get the label `__tenant_id__`. Versions that predate `Level::TENANT_LABEL` reject a request that sets it.
+    /// Whether streams get the label `__tenant_id__`. Nodes that predate the cluster version `TENANT_LABEL` reject a request that sets it.
     #[serde(default, skip_serializing)]
     pub tenant_label: bool,
 }
@@ -241,13 +242,13 @@ impl ShardRequest {
             | ShardOperation::Overview(_) => None,
         };
         if windows.is_some_and(|(window, points)| *window <= 0 || !points.is_valid()) {
-            let why = "window, step and points out of range".to_owned();
+            let why = "the window, step or number of points is out of range".to_owned();
             return Err(QueryError::Codec { what: "request".to_owned(), version: Some(VERSION), why });
         }
         if let ShardOperation::Overview(want) = &request.want
             && !want.is_valid()
         {
-            let why = "steps out of range".to_owned();
+            let why = "the step or number of time buckets is out of range".to_owned();
             return Err(QueryError::Codec { what: "request".to_owned(), version: Some(VERSION), why });
         }
         Ok(request)
@@ -259,7 +260,7 @@ impl ShardRequest {
 pub enum Query {
     Logs(LogQuery),
     Metric(MetricQuery),
-    /// Labels and series.
+    /// A query for label names, label values or series.
     Streams(StreamsQuery),
     /// Stats, volume, detected labels and fields, or patterns.
     Overview(OverviewQuery),
@@ -284,7 +285,7 @@ pub fn limit(request: Option<u64>) -> Result<u32, QueryError> {
     if limit > most as u64 {
         return Err(QueryError::TooManyRecords { limit, max: most });
     }
-    Ok(u32::try_from(limit).expect("at most RECORDS_PER_ANSWER"))
+    Ok(u32::try_from(limit).expect("the limit is at most the maximum in RECORDS_PER_RESULT"))
 }
 
 /// Parses a query and checks that all of its stages compile, so that errors are reported with the stage's position before any shard is

@@ -1,8 +1,8 @@
-//! Range aggregations: the partial aggregates that shards compute, and their evaluation at each point.
+//! Range aggregations: the partial aggregates that shards compute, and their evaluation at each point (evaluation time) of a query.
 //!
-//! Each record falls in the windows of a contiguous range of points, called a [`PointRange`]. Later records have later runs. Samples with the same
-//! run are combined into one [`Fold`], so each sample is stored once however much the windows overlap. Folds with the same run merge across
-//! shards in any order. The value at a point combines all folds whose run contains it.
+//! Each record falls in the windows of a contiguous range of points, called a [`PointRange`]. Later records have later ranges. Samples with
+//! the same range are combined into one partial aggregate, a [`Fold`], so each sample is stored once however much the windows overlap.
+//! Aggregates with the same range merge across shards in any order. The value at a point combines all aggregates whose range contains it.
 
 mod quantile;
 mod slide;
@@ -19,10 +19,10 @@ use super::ast::RangeOp;
 use super::exact::{ExactMoments, ExactSum, max_ignoring_nan, min_ignoring_nan};
 use super::plan::EvalPoints;
 
-/// A conservative estimate of the memory per counter sample during sliding-window evaluation.
+/// A conservative estimate of the bytes that `rate_counter` needs per sample during sliding-window evaluation.
 const COUNTER_SPAN_BYTES: usize = 256;
 
-/// A half-open range of point indexes: the points whose windows contain a given timestamp.
+/// The evaluation steps of a metric query whose windows contain a given timestamp, as a half-open range of indexes.
 pub type PointRange = (u32, u32);
 
 /// Returns the points whose windows contain `timestamp`, or `None` if there are none. `window` must be positive, and `timestamp` must be
@@ -37,7 +37,8 @@ pub fn run(points: EvalPoints, window: i64, timestamp: i64) -> Option<PointRange
     (first <= last).then(|| (point(first), point(last + 1)))
 }
 
-/// Like [`run`], but also returns a range of timestamps around `timestamp` that have the same result.
+/// Returns the evaluation steps whose windows contain `timestamp`, like [`run`], and a range of timestamps around it that fall in the same
+/// windows.
 pub fn stretch(points: EvalPoints, window: i64, timestamp: i64) -> (Option<PointRange>, RangeInclusive<i64>) {
     let EvalPoints { start, step, count } = points;
     let reach = if mutant!(WindowHoldsItsStart) { window } else { window - 1 };
@@ -53,7 +54,7 @@ pub fn stretch(points: EvalPoints, window: i64, timestamp: i64) -> (Option<Point
     (run(points, window, timestamp), first.max(point(held).saturating_sub(reach))..=point(past).min(last))
 }
 
-/// The unwrapped value of one record.
+/// The number that `unwrap` extracted from one record, with the record's position.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Sample {
     /// Nanoseconds since the Unix epoch.
@@ -111,7 +112,7 @@ impl FoldKind {
     }
 }
 
-/// A partial aggregate of samples that have the same [`PointRange`].
+/// A partial aggregate, such as a sum or minimum, of the unwrapped values that fall in the same sliding windows of a metric query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Fold {
     /// At least one sample exists.
@@ -258,10 +259,10 @@ fn later(a: Sample, b: Sample) -> Sample {
     if b.key() > a.key() { b } else { a }
 }
 
-/// The partial aggregates of one series.
+/// The partial aggregates of one series, keyed by the range of evaluation steps that each contributes to.
 pub type Folds = BTreeMap<PointRange, Fold>;
 
-/// Evaluates a range aggregation at each point.
+/// Computes the value of a range aggregation, such as `rate`, at each evaluation time from the shards' merged results.
 #[derive(Clone, Copy, Debug)]
 pub struct RangeEvaluator {
     pub op: RangeOp,
@@ -278,20 +279,21 @@ impl RangeEvaluator {
         self.window as f64 / 1e9
     }
 
-    /// Converts a series of counts into values.
+    /// Converts the record or byte count at each evaluation step into the series value, dividing by the window length for rates.
     pub fn evaluate_counts(&self, counts: Vec<(u32, u64)>) -> Vec<(u32, f64)> {
         let value = |count: u64| if self.op.is_rate() { count as f64 / self.seconds() } else { count as f64 };
         counts.into_iter().map(|(point, count)| (point, value(count))).collect()
     }
 
-    /// Returns the value 1 for every point that is not in `present`.
+    /// Evaluates `absent_over_time`: returns the value 1 for every evaluation step that is not in `present`.
     pub fn absent(&self, present: impl Iterator<Item = u32>) -> Vec<(u32, f64)> {
         let mut absent = vec![true; self.points.count as usize];
         present.for_each(|point| absent[point as usize] = false);
         (0..self.points.count).zip(absent).filter(|(_, absent)| *absent).map(|(point, _)| (point, 1.0)).collect()
     }
 
-    /// Evaluates a series of partial aggregates, which must be of the kind that `op` needs. `Presence` evaluates to 1.
+    /// Computes a series' value at each evaluation step from its partial aggregates, which must be of the kind that `op` needs. `Presence`
+    /// evaluates to 1.
     pub fn evaluate_folds(&self, folds: Folds) -> Vec<(u32, f64)> {
         let count = self.points.count;
         match self.op {
@@ -347,8 +349,8 @@ impl RangeEvaluator {
     }
 
     fn rate_counter(&self, folds: Folds) -> Vec<(u32, f64)> {
-        let samples = |(run, fold): (PointRange, Fold)| match fold {
-            Fold::Samples(samples) => samples.into_iter().map(|sample| (run, sample)).collect(),
+        let samples = |(range, fold): (PointRange, Fold)| match fold {
+            Fold::Samples(samples) => samples.into_iter().map(|sample| (range, sample)).collect(),
             Fold::Presence
             | Fold::Sum(..)
             | Fold::Moments(_)
@@ -360,11 +362,11 @@ impl RangeEvaluator {
         };
         let mut samples: Vec<(PointRange, Sample)> = folds.into_iter().flat_map(samples).collect();
         samples.sort_by_key(|(_, sample)| sample.key());
-        let spans = samples.into_iter().map(|(run, sample)| (run, CounterSpan::new(sample))).collect();
+        let spans = samples.into_iter().map(|(range, sample)| (range, CounterSpan::new(sample))).collect();
         let mut values = Vec::new();
-        slide(spans, self.points.count, CounterSpan::append, |point, stretch| {
+        slide(spans, self.points.count, CounterSpan::append, |point, span| {
             let at = self.points.at(point);
-            values.push((point, stretch.rate(at, self.window)));
+            values.push((point, span.rate(at, self.window)));
         });
         values
     }
@@ -385,7 +387,7 @@ impl CounterSpan {
         Self { first: sample, last: sample, count: 1, resets: ExactSum::default() }
     }
 
-    /// Appends the span that follows this one.
+    /// Extends this summary with that of the counter samples that directly follow.
     fn append(&mut self, next: &Self) {
         if next.first.value < self.last.value {
             self.resets.add(self.last.value);

@@ -13,17 +13,17 @@ use super::writer::{ResponseItems, ResponseWriter, SampleJson, runs, text};
 /// categorize-labels`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LabelEncoding {
-    /// Merged into the stream's labels.
+    /// Metadata and parsed labels are merged into the stream's labels.
     #[default]
     Folded,
-    /// In a third element of each value, after the timestamp and the line.
+    /// Metadata and parsed labels follow the timestamp and the line, as a third element of each entry.
     Categorized,
 }
 
 /// The timings of a query.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueryTimings {
-    /// Time spent waiting for admission.
+    /// Time spent waiting for the query scheduler to admit the query.
     pub queued: Duration,
     /// Total execution time.
     pub execution: Duration,
@@ -37,7 +37,7 @@ fn store_stats(matched: u64, read: u64, chunk: &Value) -> Value {
     json!({ "totalChunksRef": matched, "totalChunksDownloaded": read, "chunk": chunk })
 }
 
-/// Builds Loki's `stats` object. Head records are reported under `ingester`, and segments under `querier.store_stats`.
+/// Builds Loki's `stats` object. Head records are reported under `ingester`, and segments under `querier.store`.
 fn stats(answer: &QueryResult, returned: usize, timings: QueryTimings) -> Value {
     let QueryResult { stats: seen, parts, .. } = answer;
     let time = timings.execution.as_secs_f64();
@@ -119,7 +119,7 @@ impl QueryResult {
         text(&whole)
     }
 
-    /// Returns the JSON before and after the `result_envelope` value. Keys are sorted, as in all JSON that Millpond writes.
+    /// Returns the response JSON before and after the value of `result`. Keys are sorted, as in all JSON that Millpond writes.
     fn result_envelope(
         &self,
         kind: &str,

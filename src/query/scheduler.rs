@@ -15,23 +15,24 @@ use std::collections::{BTreeMap, VecDeque};
 
 use millpond_base::limits::QUERY_BYTES_MAX;
 
-/// A query's share is the free part of the shared pool divided by this.
+/// One query may use the free part of the shared memory pool divided by this.
 const SHARE_DIVISOR: u64 = 8;
-/// Queries may exceed their share until this many quarters of the shared pool are in use. The rest is kept for small queries.
+/// Queries may exceed their memory share until this many quarters of the shared memory pool are in use. The rest is kept for small queries.
 const EXCESS_QUARTERS: u64 = 3;
 /// One in this many time slices goes to the longest-waiting query.
 const OLDEST_EVERY: u64 = 8;
-/// The CPU time at which the first priority class ends, in microseconds. The threshold doubles with each class.
+/// The CPU time in microseconds that a query may use before it drops from the highest priority class. The threshold doubles with each
+/// class.
 const FIRST_CLASS_MICROS: u64 = 4_000;
-/// Queries below this class (16 ms) may use one extra worker slot.
+/// Queries below this priority class (under 16 ms of CPU time) may use one extra worker slot.
 const SHORT_QUERY_CLASS: u32 = 3;
-/// From this class (64 ms) on, a running query is suspended in favor of one that has used a quarter of its CPU time.
+/// From this priority class (64 ms of CPU time) on, a running query may be suspended in favor of one that has used a quarter as much.
 const SUSPEND_CLASS: u32 = 5;
 
 /// The resources that the scheduler shares among queries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SchedulerLimits {
-    /// The number of worker slots, excluding the extra slot for short queries.
+    /// The number of scans that may run at once on worker threads, excluding the extra slot for short queries.
     pub worker_slots: usize,
     /// The maximum number of running client queries.
     pub running: usize,
@@ -53,7 +54,7 @@ pub enum QueryOrigin {
     Client,
     /// A read for another node, which has already admitted the query.
     Peer,
-    /// A tail. It never finishes, so it may not use the memory reserve.
+    /// A live tail query. It never finishes, so it may not use the memory reserved for one large query at a time.
     Tail,
 }
 
@@ -72,7 +73,7 @@ pub enum WaitReason {
     Admission,
     /// Needs a worker slot for new work.
     Start,
-    /// Needs a worker slot to resume paused work. This has priority over new work in the same class, because it already holds memory.
+    /// Needs a worker slot to resume paused work. This goes before new work of the same priority, because it already holds memory.
     Resume,
 }
 
@@ -83,15 +84,16 @@ struct QueryState {
     is_running: bool,
     /// The CPU time used so far, in microseconds.
     cpu_micros: u64,
-    /// The number of active time slices.
+    /// The number of time slices that the query is currently running on worker threads.
     active: u64,
     held: u64,
-    /// The size in bytes of the last result that had to be discarded. Reset to zero when the query may read again.
+    /// The size in bytes of the query's last read result, if it was discarded for lack of memory. Reset to zero when the query may read
+    /// again.
     bytes_needed: u64,
     pending: PendingRequests,
 }
 
-/// A query's pending requests by reason, oldest first.
+/// A query's requests that the scheduler has not granted yet, in one queue per reason for waiting, oldest first.
 #[derive(Debug, Default)]
 struct PendingRequests {
     admission: VecDeque<SchedulerTicket>,
@@ -154,11 +156,11 @@ pub struct QueryScheduler {
     queries: BTreeMap<QueryId, QueryState>,
     /// The active time slices and their queries.
     active: BTreeMap<SchedulerTicket, QueryId>,
-    /// The query that may use the memory reserve.
+    /// The one large query that may use the memory reserved outside the shared pool.
     reserve_holder: Option<QueryId>,
     /// The total memory held by all queries.
     held: u64,
-    /// The total number of pending requests.
+    /// The number of scheduling requests that wait to be granted, across all queries.
     pending: usize,
     last_id: u64,
     slices_granted: u64,
@@ -307,7 +309,7 @@ impl QueryScheduler {
         self.queries.get(&query).is_some_and(|state| !self.has_memory(self.share(), query, state))
     }
 
-    /// Returns true if the query may take more memory, given the current share `share`.
+    /// Returns true if the query may take more memory. `share` is the number of bytes that one query may currently hold in the shared pool.
     fn has_memory(&self, share: u64, query: QueryId, state: &QueryState) -> bool {
         let is_large = self.reserve_holder == Some(query);
         if state.bytes_needed == 0 {
@@ -322,12 +324,12 @@ impl QueryScheduler {
         self.queries.iter().any(|(number, state)| !state.pending.is_empty() && !self.has_memory(share, *number, state))
     }
 
-    /// Returns the current per-query share of the shared pool.
+    /// Returns the number of bytes that one query may currently hold in the shared memory pool.
     fn share(&self) -> u64 {
         self.pool_size().saturating_sub(self.pool_used()) / SHARE_DIVISOR
     }
 
-    /// Returns the size of the shared pool.
+    /// Returns the size of the memory pool that all queries share: the total, less the reserve for one large query.
     fn pool_size(&self) -> u64 {
         self.limits.bytes - self.limits.query_bytes_max()
     }
@@ -337,7 +339,8 @@ impl QueryScheduler {
         self.held - self.reserve_holder.map_or(0, |large| self.held_by(large))
     }
 
-    /// Frees the reserve once its query has finished and its remaining memory fits in the shared pool.
+    /// Makes the memory reserve available again once the large query that uses it has finished and its remaining memory fits in the shared
+    /// pool.
     fn release_reserve(&mut self) {
         let Some(state) = self.reserve_holder.and_then(|large| self.queries.get(&large)) else { return };
         if state.kind == QueryOrigin::Tail && state.held <= self.share().saturating_sub(state.held / SHARE_DIVISOR) {
@@ -421,7 +424,7 @@ impl QueryScheduler {
         }
     }
 
-    /// If the reserve is free, assigns it to the query that has waited longest for memory.
+    /// If no query uses the memory reserve for large queries, assigns it to the query that has waited longest for memory.
     fn assign_reserve(&mut self) {
         if self.reserve_holder.is_some() {
             return;
@@ -434,7 +437,7 @@ impl QueryScheduler {
         self.reserve_holder = waiting.min().map(|(_, number)| number);
     }
 
-    /// Returns the lowest class among the queries that are waiting only for a worker slot.
+    /// Returns the lowest priority class (least CPU time used) among the queries that are waiting only for a worker slot.
     pub fn lowest_waiting_class(&self) -> Option<u32> {
         let share = self.share();
         let may = |(number, state): &(&QueryId, &QueryState)| {
@@ -443,7 +446,8 @@ impl QueryScheduler {
         self.queries.iter().filter(may).map(|(_, state)| state.class()).min()
     }
 
-    /// Returns the time slice to preempt for a waiting query of `class`: one whose query has used far more CPU time, if any.
+    /// Returns a running time slice to preempt for a waiting query of priority class `class`: one whose query has used far more CPU time,
+    /// if any.
     pub fn slice_to_preempt(&self, class: u32) -> Option<SchedulerTicket> {
         let heavier = self.active.iter().filter_map(|(ticket, number)| {
             let of = self.queries.get(number).map_or(0, QueryState::class);

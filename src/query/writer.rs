@@ -273,7 +273,7 @@ pub(super) fn runs(records: &[ResultRecord], encoding: LabelEncoding) -> String 
     String::from_utf8(runs).expect("encoded JSON is valid UTF-8")
 }
 
-/// The third element of a value in the categorized encoding.
+/// A record's structured metadata and parsed labels, which follow its timestamp and line if the client requested `categorize-labels`.
 #[derive(Serialize)]
 struct CategorizedLabels<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]

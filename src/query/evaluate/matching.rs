@@ -13,7 +13,7 @@ use crate::ast::{BinaryOp, Cardinality, Grouping, VectorMatching};
 use crate::error::{OperandSide, QueryError};
 use crate::scan::group_labels;
 
-/// The left and right series of one match group.
+/// The series from the left and right operands of a binary operator that have the same matching labels.
 #[derive(Default)]
 struct MatchGroup {
     left: Vec<Series>,
@@ -74,10 +74,10 @@ pub(super) fn apply_set_operator(
     merge_same_labels(series).expect("series with the same labels are in one group and never share a point")
 }
 
-/// The "one" side of a match group, indexed by point.
+/// The series on the "one" side of one-to-one or many-to-one vector matching, indexed by evaluation step.
 struct OneSide<'a> {
     series: &'a [Series],
-    /// (point, series index, value), sorted by point.
+    /// All samples as (evaluation step, index into `series`, value), sorted by step.
     values: Vec<(u32, usize, f64)>,
 }
 
@@ -152,7 +152,8 @@ fn one_to_one(
     Ok(non_empty(vec![Series { labels, points }]).pop())
 }
 
-/// Evaluates one series of the "many" side. Returns a series for each "one" series that it matches over time.
+/// Applies a `group_left` or `group_right` operation to one series of the "many" side. Returns a series for each series of the "one" side
+/// that it matches at some time.
 fn many_to_one(
     many: &Series,
     one_side: &OneSide<'_>,

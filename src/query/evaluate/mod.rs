@@ -18,20 +18,20 @@ use super::plan::EvalPoints;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Series {
     pub labels: Labels,
-    /// Point indexes and values, in ascending order. Points without a value are omitted.
+    /// Pairs of an evaluation step's index and the value at that step, in ascending order. Steps without a value are omitted.
     pub points: Vec<(u32, f64)>,
 }
 
 /// The result of evaluating a metric expression.
 #[derive(Clone, Debug, PartialEq)]
 pub enum MetricValue {
-    /// The same number at every point.
+    /// A scalar, which has the same value at every evaluation time.
     Scalar(f64),
     /// Non-empty series with distinct labels. They are sorted by labels, unless an instant query uses `sort`.
     Vector(Vec<Series>),
 }
 
-/// Evaluates metric expressions at a set of points.
+/// Evaluates metric expressions at the evaluation times of a query.
 #[derive(Clone, Copy, Debug)]
 pub struct MetricEvaluator {
     pub points: EvalPoints,
@@ -143,7 +143,7 @@ impl BinaryOperation {
             BinaryOp::Add => left + right,
             BinaryOp::Subtract => left - right,
             BinaryOp::Multiply => left * right,
-            // Follows Loki's documentation, which differs from Prometheus.
+            // Division by zero gives NaN, as Loki documents. Prometheus differs.
             BinaryOp::Divide if right == 0.0 => f64::NAN,
             BinaryOp::Divide => left / right,
             BinaryOp::Modulo => left % right,
@@ -156,7 +156,7 @@ impl BinaryOperation {
         })
     }
 
-    /// Like `number`, for a scalar on the left and a sample on the right. A true comparison returns the right value.
+    /// Like `apply`, for a scalar on the left and a sample on the right. A true comparison returns the right value.
     fn apply_scalar_left(self, left: f64, right: f64) -> Option<f64> {
         let filters = matches!(self.op, BinaryOp::Compare(_)) && !self.as_bool;
         self.apply(left, right).map(|number| if filters { right } else { number })

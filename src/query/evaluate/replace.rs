@@ -7,7 +7,7 @@ use super::Series;
 use crate::error::QueryError;
 use crate::filters::value_regex;
 
-/// A part of a replacement string.
+/// A literal or a capture reference in the replacement string of `label_replace`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum ReplacementPiece {
     Text(String),
@@ -56,7 +56,7 @@ fn parts(replacement: &str, group: impl Fn(&str) -> Option<usize>) -> Vec<Replac
 }
 
 impl<'a> LabelReplacer<'a> {
-    /// Returns a parse error if the regex is invalid.
+    /// Compiles a `label_replace` call. Returns a parse error if the regex is invalid.
     pub(super) fn new(to: &'a str, replacement: &str, from: &'a str, regex: &str) -> Result<Self, QueryError> {
         let regex = value_regex(regex)?;
         let group = |name: &str| {

@@ -30,20 +30,20 @@ pub struct FieldsQuery {
     pub field: Option<String>,
 }
 
-/// The type that fits all values of a field.
+/// The data type inferred for a detected field from its values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FieldKind {
-    /// `12`
+    /// An integer, such as `12`.
     Int,
-    /// `1.5`
+    /// A number such as `1.5`.
     Float,
-    /// `true`
+    /// `true` or `false`.
     Boolean,
-    /// `1m30s`
+    /// A duration such as `1m30s`.
     Duration,
-    /// `20KB`
+    /// A size such as `20KB`.
     Bytes,
-    /// Anything else.
+    /// Text that fits no other type.
     String,
 }
 
@@ -52,11 +52,11 @@ pub enum FieldKind {
 pub struct PartialField {
     pub label: String,
     pub kind: FieldKind,
-    /// Whether it was seen in JSON lines.
+    /// Whether the field was seen in JSON lines.
     pub json: bool,
-    /// Whether it was seen in logfmt lines.
+    /// Whether the field was seen in logfmt lines.
     pub logfmt: bool,
-    /// Its path in JSON lines.
+    /// The keys that lead to the field in JSON lines.
     pub path: Vec<String>,
     /// The xxh3 hash of each distinct value.
     pub hashes: BTreeSet<u64>,
@@ -101,7 +101,7 @@ impl FieldKind {
         }
     }
 
-    /// Returns the narrowest type that includes both.
+    /// Returns the narrowest field type that can hold values of both `self` and `other`.
     fn widen(self, other: Self) -> Self {
         let number = |kind| matches!(kind, Self::Int | Self::Float);
         if self == other {
@@ -123,7 +123,7 @@ enum FieldSource {
     Stage,
 }
 
-/// The compiled parsers used for detection.
+/// The compiled `json` and `logfmt` parsers that are run on sampled lines to detect their fields.
 pub struct DetectionParsers {
     json: Pipeline,
     logfmt: Pipeline,
@@ -243,7 +243,7 @@ impl FieldSet {
         found.into_iter().for_each(|field| self.merge_field(field));
     }
 
-    /// Returns the partial result.
+    /// Returns the detected fields as this shard's partial result.
     pub fn into_partial(self) -> Vec<PartialField> {
         self.fields.into_values().collect()
     }

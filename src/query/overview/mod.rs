@@ -1,7 +1,7 @@
 //! Overview queries, which summarize logs instead of returning them: index stats, volume, detected labels and fields, and patterns.
 //!
-//! Shards receive an [`OverviewOperation`] and return an [`PartialOverview`]. [`OverviewMerger`] merges these in any order. Responses follow Loki's HTTP
-//! API (<https://grafana.com/docs/loki/latest/reference/loki-http-api/>).
+//! Shards receive an [`OverviewOperation`] and return a [`PartialOverview`]. [`OverviewMerger`] merges these in any order. Responses follow
+//! Loki's HTTP API (<https://grafana.com/docs/loki/latest/reference/loki-http-api/>).
 
 pub mod detected;
 pub mod patterns;
@@ -28,14 +28,14 @@ use super::plan::{self, EvalPoints, Query, ShardOperation, StreamsQuery, Streams
 /// A conservative estimate of the memory used by a label set or field, excluding its strings.
 const ITEM_BYTES: usize = 128;
 
-/// An overview query.
+/// A query that summarizes logs instead of returning them: index stats, volume, detected labels and fields, or patterns.
 #[derive(Clone, Debug, PartialEq)]
 pub enum OverviewQuery {
     /// The total number of streams, chunks, records and bytes.
     Stats(VolumeQuery),
     /// Bytes per series, largest first, with the maximum number of series.
     Volume(VolumeQuery, u32),
-    /// Like `Volume`, per time step.
+    /// Bytes per series and time step, with the maximum number of series.
     VolumeRange(VolumeQuery, u32),
     /// Label names and their cardinality.
     Labels(StreamsQuery),
@@ -47,25 +47,24 @@ pub enum OverviewQuery {
     Patterns(PatternsQuery),
 }
 
-/// The shard operation for an overview query.
+/// The work that a shard does for a stats, volume, detected fields or patterns query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum OverviewOperation {
-    /// Bytes and records.
+    /// Counts bytes and records per series.
     Volume(VolumeQuery),
-    /// Fields.
+    /// Detects the fields of the newest records.
     Fields(FieldsQuery),
-    /// Patterns.
+    /// Finds common line patterns.
     Patterns(PatternsQuery),
 }
 
-/// One shard's partial result for an overview query.
+/// One shard's partial result for a stats, volume, detected fields or patterns query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PartialOverview {
-    /// Bytes and records.
+    /// Byte and record counts per series.
     Volume(PartialVolume),
-    /// Fields, sorted by label.
+    /// Detected fields, sorted by name.
     Fields(Vec<PartialField>),
-    /// Patterns.
     Patterns(Vec<PartialPattern>),
 }
 
@@ -73,23 +72,23 @@ pub enum PartialOverview {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DetectedField {
     pub label: String,
-    /// The narrowest type that fits all of its values.
+    /// The narrowest type that fits all values of the field.
     pub kind: detected::FieldKind,
     /// The number of distinct values seen.
     pub cardinality: usize,
-    /// The parsers that extract it. Empty for structured metadata.
+    /// The parsers (`json`, `logfmt`) that extract the field. Empty for structured metadata.
     pub parsers: Vec<&'static str>,
-    /// Its path in JSON lines. Empty if it was not seen in one.
+    /// The keys that lead to the field in JSON lines. Empty if it was not seen in a JSON line.
     pub path: Vec<String>,
 }
 
-/// The result of an overview query, except for volume queries, which return series.
+/// The result of a stats, detected labels, detected fields or patterns query. Volume queries return series instead.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OverviewResult {
     Stats {
         /// The number of distinct label sets.
         streams: usize,
-        /// The number of batches and blocks.
+        /// The number of segment blocks and in-memory batches with a matching record.
         chunks: u64,
         /// The number of records.
         entries: u64,
@@ -109,9 +108,9 @@ pub enum OverviewResult {
 /// The parameters of a volume query.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct VolumeParameters<'a> {
-    /// Inclusive.
+    /// The start of the time range, inclusive.
     pub start: i64,
-    /// Exclusive.
+    /// The end of the time range, exclusive.
     pub end: i64,
     /// The time step. Used only if `ranged` is set.
     pub step: Option<i64>,
@@ -128,9 +127,9 @@ pub struct VolumeParameters<'a> {
 /// The parameters of a detected fields query.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FieldParameters {
-    /// Inclusive.
+    /// The start of the time range, inclusive.
     pub start: i64,
-    /// Exclusive.
+    /// The end of the time range, exclusive.
     pub end: i64,
     /// The maximum number of records to sample per shard.
     pub line_limit: Option<u64>,
@@ -242,7 +241,7 @@ enum OverviewState {
     Patterns(PatternMiner),
 }
 
-/// Merges the partial results of an overview query.
+/// Merges the shards' partial results for a stats, volume, detected labels, detected fields or patterns query.
 #[derive(Debug)]
 pub(super) struct OverviewMerger {
     overview: OverviewQuery,

@@ -22,17 +22,17 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::ast::Matcher;
 use crate::plan::EvalPoints;
 
-/// The placeholder for a variable.
+/// The placeholder for a word that varies between the lines of a pattern.
 const ANY: &str = "<_>";
 /// A word with at least this many digits is treated as a timestamp or id, and its value is never shown.
 const ID_DIGITS: usize = 8;
-/// Longer words are always shown as a placeholder.
+/// Words with more bytes than this are always shown as `<_>` in a pattern.
 const SHOWN_WORD_BYTES_MAX: usize = 64;
 /// Patterns are merged if at least this many words in ten agree.
 const SIMILAR_WORDS_IN_TEN: usize = 7;
 /// The maximum number of frequent patterns that a pattern is compared with. This keeps merging fast for any input.
 const COMPARED_MAX: usize = 64;
-/// Conservative estimates of the memory used by a pattern, excluding its strings, and by one sample.
+/// Conservative estimates of the memory used by a pattern, excluding its strings, and by its count for one time bucket.
 const PATTERN_BYTES: usize = 256;
 const SAMPLE_BYTES: usize = 48;
 
@@ -42,7 +42,7 @@ pub struct PatternsQuery {
     pub matchers: Vec<Matcher>,
     pub start: i64,
     pub end: i64,
-    /// The time buckets of the samples.
+    /// The time buckets in which each pattern's lines are counted.
     pub buckets: EvalPoints,
 }
 
@@ -51,22 +51,22 @@ pub struct PatternsQuery {
 pub enum PatternWord {
     /// A word that all lines of the pattern have in common.
     Fixed(String),
-    /// A variable that has had only one value so far.
+    /// A word with a digit, which may vary but has had only this value so far.
     Held(String),
-    /// A variable.
+    /// A word that varies between lines, shown as `<_>`.
     Any,
 }
 
 /// A pattern found by one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartialPattern {
-    /// The `detected_level` of its records, or empty if they have none.
+    /// The `detected_level` of the records that match the pattern, or empty if they have none.
     pub level: String,
     /// The separator text before each word and after the last.
     pub gaps: Vec<String>,
-    /// Has one element fewer than `gaps`.
+    /// The pattern's words. There is one fewer than there are separators in `gaps`.
     pub words: Vec<PatternWord>,
-    /// Bucket indexes and record counts, in ascending order.
+    /// Pairs of a time bucket's index and the number of matching records in it, in ascending order.
     pub samples: Vec<(u32, u64)>,
 }
 
@@ -75,9 +75,9 @@ pub struct PartialPattern {
 pub struct LogPattern {
     /// The pattern in the syntax of the `|>` filter.
     pub text: String,
-    /// The `detected_level` of its records.
+    /// The `detected_level` of the records that match the pattern.
     pub level: String,
-    /// Bucket indexes and record counts, in ascending order.
+    /// Pairs of a time bucket's index and the number of matching records in it, in ascending order.
     pub samples: Vec<(u32, u64)>,
 }
 
@@ -92,19 +92,19 @@ struct WordSpan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WordKind {
     Fixed,
-    /// A variable whose value may be shown.
+    /// A word with a few digits. It is treated as a variable, but its value is shown if it is the same in all lines.
     Short,
     Any,
 }
 
 /// A lookup table of the bytes that separate words.
 static SEPARATORS: [bool; 256] = {
-    let (mut cuts, bytes, mut at) = ([false; 256], b" \t\n\r\x0c=,;|\"'`()[]{}\\", 0);
+    let (mut table, bytes, mut at) = ([false; 256], b" \t\n\r\x0c=,;|\"'`()[]{}\\", 0);
     while at < bytes.len() {
-        cuts[bytes[at] as usize] = true;
+        table[bytes[at] as usize] = true;
         at += 1;
     }
-    cuts
+    table
 };
 
 fn cuts(byte: u8) -> bool {
@@ -160,11 +160,12 @@ fn split_words(line: &str, words: &mut Vec<WordSpan>) {
     }
 }
 
-/// Markers for a variable and for the end of a field in a key. These bytes never occur in UTF-8.
+/// Bytes that mark a variable word and the end of a field in the text that is hashed to identify a pattern. They never occur in UTF-8.
 const VARIABLE: u8 = 0xfd;
 const END: u8 = 0xff;
 
-/// Hashes the level and the line without its variables. `text` is a scratch buffer.
+/// Returns the hash that identifies a line's pattern. It covers the log level and the line without its variable words. `text` is a scratch
+/// buffer.
 fn key_of(text: &mut Vec<u8>, level: &str, line: &str, spans: &[WordSpan]) -> u128 {
     text.clear();
     text.extend_from_slice(level.as_bytes());
@@ -179,7 +180,7 @@ fn key_of(text: &mut Vec<u8>, level: &str, line: &str, spans: &[WordSpan]) -> u1
     xxh3_128(text)
 }
 
-/// Hashes the level and the separators. Only patterns with the same hash can be merged.
+/// Hashes the log level and the separators between a pattern's words. Only patterns with the same hash can be merged.
 fn shape_of<'a>(text: &mut Vec<u8>, level: &str, gaps: impl Iterator<Item = &'a str>) -> u128 {
     text.clear();
     text.extend_from_slice(level.as_bytes());
@@ -303,8 +304,8 @@ impl PatternCluster {
 pub struct PatternMiner {
     buckets: EvalPoints,
     clusters: BTreeMap<u128, PatternCluster>,
-    /// The patterns that survived the last pruning, by shape, most frequent first. A line similar to one of them is counted under it
-    /// directly.
+    /// The keys of the patterns that survived the last pruning, most frequent first, grouped by the hash of their log level and separators.
+    /// A line similar to one of them is counted under it directly.
     frequent_by_shape: BTreeMap<u128, Vec<u128>>,
     bytes: usize,
     buffers: Box<MinerBuffers>,
@@ -338,7 +339,7 @@ impl PatternMiner {
         u32::try_from(at).unwrap_or(0).min(self.buckets.count - 1)
     }
 
-    /// Counts one line. A line without words has no pattern.
+    /// Counts one line under its pattern. A line without words is ignored.
     pub fn count(&mut self, level: &str, line: &str, time: i64) {
         let bucket = self.bucket(time);
         let same = |range: Range<usize>| Ok::<_, Infallible>(Some(Cow::Borrowed(&line[range])));
@@ -477,7 +478,7 @@ impl PatternMiner {
         all
     }
 
-    /// Returns the partial result.
+    /// Returns the mined patterns as this shard's partial result.
     pub fn into_partial(mut self) -> Vec<PartialPattern> {
         let found = |cluster: PatternCluster| {
             let PatternCluster { level, gaps, words, samples, .. } = cluster;

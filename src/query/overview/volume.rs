@@ -13,7 +13,7 @@ use crate::partial::{Pairs, pairs};
 use crate::plan::EvalPoints;
 use crate::scan::is_internal_label;
 
-/// How streams are grouped into series.
+/// How a volume query groups streams into series.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeBy {
     /// A single series. The matching streams are listed separately.
@@ -46,7 +46,7 @@ pub struct VolumeQuery {
     pub by: VolumeBy,
 }
 
-/// The volume of one bucket.
+/// The bytes and records of one series in one time bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeAmount {
     /// The size of the lines and metadata as they were sent.
@@ -130,7 +130,7 @@ impl VolumeAccumulator {
         }
     }
 
-    /// Adds an amount to a bucket of a series.
+    /// Adds bytes and records to one time bucket of a series.
     pub fn add(&mut self, series: &Labels, bucket: u32, amount: VolumeAmount) {
         if !self.series.contains_key(series) {
             self.bytes += text_bytes(series.iter());
@@ -149,7 +149,7 @@ impl VolumeAccumulator {
         self.bytes
     }
 
-    /// Returns the partial result.
+    /// Returns the accumulated volume as this shard's partial result.
     pub fn into_partial(self) -> PartialVolume {
         let series = self.series.into_iter().map(|(labels, points)| (pairs(&labels), points.into_iter().collect()));
         PartialVolume { streams: self.streams, chunks: self.chunks, series: series.collect() }

@@ -12,7 +12,7 @@ use super::{LogQlParser, with_position};
 struct LogRange {
     logs: LogExpr,
     unwrap: Option<Unwrap>,
-    /// The window and offset, once they have been parsed.
+    /// The window length and the `offset` in nanoseconds, once they have been parsed.
     window: Option<(i64, i64)>,
 }
 

@@ -27,7 +27,7 @@ struct LogQlParser {
     at: usize,
     /// The number of operators and calls so far. Limiting it limits the depth of the tree.
     nodes: usize,
-    /// The number of open parentheses. Together with `nodes`, it limits the recursion depth.
+    /// The number of currently open parentheses. Limiting it, and the number of operators, limits the parser's recursion depth.
     open: usize,
     regexes: usize,
     /// The position of each stage and `unwrap`, in source order.

@@ -98,10 +98,10 @@ pub struct RecordLabels<'a> {
     fields: Vec<RecordLabel<'a>>,
     labels: &'a Labels,
     metadata: &'a [(&'a str, &'a str)],
-    /// The total size of the names and values set by stages.
+    /// The total bytes of the label names and values that pipeline stages have set.
     parsed_bytes: usize,
     stream_changed: bool,
-    /// Names that parsers must not set again, because a stage has already set or removed them.
+    /// Label names that parsers must not set again, because a stage has already set or removed them.
     used_names: Vec<Cow<'a, str>>,
 }
 
@@ -186,7 +186,7 @@ impl<'a> RecordLabels<'a> {
         }
     }
 
-    /// Updates the size and change tracking for a field that is added (`is_added`) or removed.
+    /// Updates `parsed_bytes` and `stream_changed` for a label that is added (`is_added`) or removed.
     fn track(&mut self, field: &RecordLabel<'_>, is_added: bool) {
         let bytes = field.name.len() + field.value.len();
         match field.origin {
@@ -218,7 +218,7 @@ impl<'a> RecordLabels<'a> {
         if bytes > FIELD_BYTES_PER_RECORD_MAX { Err(LabelLimitExceeded::Bytes) } else { Ok(()) }
     }
 
-    /// Returns true if the name is used by a stored label or reserved for errors.
+    /// Returns true if a stream label or metadata field has this name, or the name is reserved for pipeline errors.
     fn is_taken(&self, name: &str) -> bool {
         let in_metadata = |wanted: &str| self.metadata.iter().any(|(name, _)| label_name(name) == wanted);
         let moved = |name: &str| self.labels.get(name).is_some() && in_metadata(name);

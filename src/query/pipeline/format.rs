@@ -32,7 +32,7 @@ fn rendered(template: &Template, timestamp: i64, record: &mut ProcessedRecord<'_
 pub(super) struct LineFormatter(Template);
 
 impl LineFormatter {
-    /// Returns a parse error if the template is invalid.
+    /// Compiles a `line_format` stage. Returns a parse error if the template is invalid.
     pub(super) fn new(text: &str) -> Result<Self, QueryError> {
         template(text).map(Self)
     }
@@ -59,7 +59,7 @@ enum CompiledLabelSource {
 pub(super) struct LabelFormatter(Vec<(String, CompiledLabelSource)>);
 
 impl LabelFormatter {
-    /// Returns a parse error if a template is invalid.
+    /// Compiles a `label_format` stage. Returns a parse error if a template is invalid.
     pub(super) fn new(formats: &[LabelFormat]) -> Result<Self, QueryError> {
         let writer = |format: &LabelFormat| {
             let source = match &format.source {
@@ -145,7 +145,8 @@ fn decolorized(line: &str) -> Option<String> {
     }
     let mut plain = String::with_capacity(line.len());
     let (mut kept, mut at) = (0, 0);
-    // If one control string has no terminator, no later one has either, so stop searching.
+    // False once an ANSI control string, such as `ESC ]`, turned out to have no terminator. No later one has one either, so the search can
+    // stop.
     let mut ends = true;
     while at < line.len() {
         match sequence(&line.as_bytes()[at..], &mut ends) {

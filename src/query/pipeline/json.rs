@@ -345,7 +345,7 @@ impl JsonPath {
             (PathStep::Index(wanted), Some(b'[')) => reader.array(&mut |reader, at| visit(reader, at == *wanted)),
             (PathStep::Key(_) | PathStep::Index(_), _) => reader.value().map(|_| ()),
         };
-        // Ignore syntax errors after the value.
+        // Ignore JSON syntax errors that come after the value was found.
         if found.is_none() { read.map(|()| None) } else { Ok(found) }
     }
 }
@@ -354,7 +354,7 @@ impl JsonPath {
 pub(super) struct JsonParser(Vec<(String, JsonPath)>);
 
 impl JsonParser {
-    /// Returns a parse error if a path is invalid.
+    /// Compiles a `| json` stage. Returns a parse error if a JSON path is invalid.
     pub(super) fn new(extractions: &[Extraction]) -> Result<Self, QueryError> {
         let path = |extraction: &Extraction| Ok((extraction.label.clone(), JsonPath::new(&extraction.expression)?));
         extractions.iter().map(path).collect::<Result<_, _>>().map(Self)
@@ -383,12 +383,12 @@ impl LineParser for JsonParser {
     }
 }
 
-/// The scalars collected while flattening an object.
+/// The scalar values collected from a nested JSON object, each named by its keys joined with `_`.
 #[derive(Default)]
 struct FlattenedObject<'l> {
     scalars: Vec<(Cow<'l, str>, Cow<'l, str>)>,
     bytes: usize,
-    /// The flattened name of the current object. Empty at the top level.
+    /// The keys that lead to the nested object being read, joined with `_`. Empty at the top level.
     prefix: String,
 }
 

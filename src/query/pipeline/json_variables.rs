@@ -1,5 +1,5 @@
-//! Determines which variables of a line template can affect the labels that `| json` extracts. From one sample line, it proves that all
-//! lines of the template are JSON objects of the same shape.
+//! Blocks store each line as a template (its constant text) and variables. This module determines which variables can affect the labels
+//! that `| json` extracts. From one sample line, it proves that all lines of the template are JSON objects of the same shape.
 //!
 //! Inside a string, a variable affects only that string's value, provided that it needs no escaping or is correctly escaped. Outside
 //! strings, it must be an integer or the fractional digits of a number. The proof fails if a key contains a variable, or an escape sequence
@@ -12,7 +12,8 @@ use millpond_block::{CharClass, VariableSpan};
 use super::LineParser;
 use super::json::JsonParser;
 
-/// Returns the indexes of the variables that the `wanted` labels depend on, or `None` if that cannot be proven.
+/// Returns the indexes of the line template's variables (its varying parts) that the `wanted` labels depend on, or `None` if that cannot be
+/// proven.
 pub(super) fn relevant_variables(
     json: &JsonParser,
     line: &str,
@@ -60,7 +61,7 @@ fn has_one_shape(line: &[u8], varying: &[VariableSpan]) -> bool {
                 return false;
             }
             varies = true;
-            // A variable that is empty in this line may be non-empty in others.
+            // A template variable that is empty in this line may be non-empty in other lines with the same template.
             if !variable.span.is_empty() {
                 at = variable.span.end;
             }
@@ -76,7 +77,7 @@ fn has_one_shape(line: &[u8], varying: &[VariableSpan]) -> bool {
             }
             b'"' => (in_string, escaped, varies) = (true, false, false),
             b'\\' if matches!(line.get(at + 1), Some(b'"' | b'\\' | b'/')) => at += 1,
-            // The escape's letter may be part of a variable, so reject any variable in the rest of this string.
+            // The character after the backslash may be part of a template variable, so reject any variable in the rest of this JSON string.
             b'\\' => escaped = true,
             _ => {}
         }
@@ -85,7 +86,8 @@ fn has_one_shape(line: &[u8], varying: &[VariableSpan]) -> bool {
     true
 }
 
-/// Returns true if a variable outside strings is an integer, or the fractional digits of a number, in every line.
+/// Returns true if a template variable outside JSON strings is an integer, or the fractional digits of a number, in every line with that
+/// template.
 fn is_number(line: &[u8], varying: &[VariableSpan], number: usize) -> bool {
     let VariableSpan { span, kind } = &varying[number];
     let (before, behind) = (line[..span.start].last(), line.get(span.end));

@@ -43,7 +43,7 @@ pub(super) enum CompiledLabelFilter {
 }
 
 impl CompiledLabelFilter {
-    /// Returns a parse error if a regex or IP range is invalid.
+    /// Compiles a label filter. Returns a parse error if a regex or IP range is invalid.
     pub(super) fn new(filter: &LabelFilter) -> Result<Self, QueryError> {
         let both = |left: &LabelFilter, right: &LabelFilter| {
             Ok::<_, QueryError>((Box::new(Self::new(left)?), Box::new(Self::new(right)?)))
@@ -80,7 +80,7 @@ impl CompiledLabelFilter {
         }
     }
 
-    /// Returns true if the record passes.
+    /// Returns true if a record with these labels passes the filter.
     pub(super) fn matches(&self, fields: &mut RecordLabels<'_>) -> bool {
         match self {
             Self::Anything => true,

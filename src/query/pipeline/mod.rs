@@ -127,20 +127,21 @@ impl LineParser for CaptureParser {
 /// A compiled pipeline.
 pub struct Pipeline {
     leading_line_filters: LineFilters,
-    /// The label filters that precede all parsers and formatters, and so see only stored labels. `names` lists the labels they read.
+    /// The label filters that precede all parsers and formatters, and so see only stream labels and structured metadata. `names` lists the
+    /// labels they read.
     stored_filters: Vec<CompiledLabelFilter>,
     names: Vec<String>,
     steps: Vec<CompiledStage>,
 }
 
-/// The result of evaluating the filters on stored labels.
+/// The outcome for one record of the label filters at the start of a pipeline, which see only stream labels and structured metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoredFilterResult {
-    /// The record is dropped.
+    /// The record fails a label filter and is dropped.
     Fails,
-    /// The record passes unchanged.
+    /// The record passes the label filters unchanged.
     Passes,
-    /// The record passes with an error. Use [`Pipeline::run`] to get the error labels.
+    /// The record passes the label filters, but has `__error__` set. Use [`Pipeline::run`] to get the error labels.
     PassesWithError,
 }
 
@@ -171,22 +172,23 @@ impl Pipeline {
         Ok(Self { leading_line_filters: LineFilters::new(&leading)?, stored_filters, names, steps })
     }
 
-    /// Returns true if the pipeline starts with filters on stored labels.
+    /// Returns true if the pipeline has label filters before any parser or formatter. These see only stream labels and structured metadata.
     pub fn has_stored_filters(&self) -> bool {
         !self.stored_filters.is_empty()
     }
 
-    /// Returns true if the pipeline has only filters on stored labels and [`Pipeline::leading_line_filters`] line filters.
+    /// Returns true if the pipeline only filters on the stored line, stream labels and structured metadata, without parsing or formatting.
     pub fn needs_only_stored_data(&self) -> bool {
         self.steps.is_empty()
     }
 
-    /// Returns true if the filters on stored labels read this metadata field.
+    /// Returns true if a label filter before the first parser or formatter reads the metadata field `name`.
     pub fn reads_field(&self, name: &str) -> bool {
         matches_any_name(&self.names, name)
     }
 
-    /// Evaluates the filters on stored labels. `metadata` must include every field for which [`Pipeline::reads_field`] is true.
+    /// Evaluates the label filters that precede all parsers and formatters. `metadata` must include every field for which
+    /// [`Pipeline::reads_field`] is true.
     pub fn check_stored_labels(&self, labels: &Labels, metadata: &[(&str, &str)]) -> StoredFilterResult {
         let is_error = || labels.get(ERROR).is_some() || metadata.iter().any(|(name, _)| *name == ERROR);
         if self.stored_filters.is_empty() && !is_error() {
@@ -201,8 +203,8 @@ impl Pipeline {
         }
     }
 
-    /// If the remaining stages are one `| json` followed only by label filters, returns the names of all filtered labels. Pass them to
-    /// [`Pipeline::relevant_variables`].
+    /// If the pipeline's only stage other than line and label filters is one `| json`, returns the names of the labels that the filters
+    /// read. Pass them to [`Pipeline::relevant_variables`].
     pub fn json_filter_labels(&self) -> Option<Vec<String>> {
         let [CompiledStage::Json(_), conditions @ ..] = self.steps.as_slice() else { return None };
         let mut names = self.names.clone();
@@ -213,8 +215,8 @@ impl Pipeline {
         Some(names)
     }
 
-    /// Returns the indexes of the template variables that the labels in `names` depend on. The result holds for every line with the same
-    /// template as `line`. Returns `None` if that cannot be proven.
+    /// Blocks store each line as a template and its variables. Returns the indexes of the variables from which `| json` extracts the labels
+    /// in `names`. The result holds for every line with the same template as `line`. Returns `None` if that cannot be proven.
     pub fn relevant_variables(&self, names: &[String], line: &str, varying: &[VariableSpan]) -> Option<Vec<usize>> {
         let Some(CompiledStage::Json(json)) = self.steps.first() else { return None };
         json_variables::relevant_variables(json, line, varying, &|name| matches_any_name(names, name))
@@ -225,7 +227,7 @@ impl Pipeline {
         &self.leading_line_filters
     }
 
-    /// Returns true if the pipeline has only [`Pipeline::leading_line_filters`] line filters.
+    /// Returns true if the pipeline has no stages other than line filters.
     pub fn has_only_line_filters(&self) -> bool {
         self.stored_filters.is_empty() && self.steps.is_empty()
     }

@@ -19,7 +19,7 @@ pub(super) struct RegexpParser {
 }
 
 impl RegexpParser {
-    /// Returns a parse error if the regex is invalid or has no named capture.
+    /// Compiles a `| regexp` stage. Returns a parse error if the regex is invalid or has no named capture.
     pub(super) fn new(text: &str) -> Result<Self, QueryError> {
         let regex = line_regex(text)?;
         let groups = regex.group_info().pattern_names(PatternID::ZERO).enumerate();

@@ -30,7 +30,7 @@ pub(super) fn unpack(record: &mut ProcessedRecord<'_>) {
     record.line = entry;
 }
 
-/// Returns `None` if the object has no `_entry`. Non-string values are skipped.
+/// Parses a line written by Promtail's `pack` stage. Returns `None` if the JSON object has no `_entry`. Non-string values are skipped.
 fn read(line: &str) -> Result<Option<PackedEntry<'_>>, LineParseError> {
     let mut entry = None;
     let mut labels = Vec::new();

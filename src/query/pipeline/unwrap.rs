@@ -14,7 +14,7 @@ pub struct CompiledUnwrap {
 }
 
 impl CompiledUnwrap {
-    /// Returns `QueryError::Parse` if one of the clause's label filters is invalid.
+    /// Compiles an `unwrap` clause. Returns `QueryError::Parse` if one of its label filters is invalid.
     pub fn new(unwrap: &Unwrap) -> Result<Self, QueryError> {
         let filters = unwrap.filters.iter().map(CompiledLabelFilter::new).collect::<Result<_, _>>()?;
         Ok(Self { label: unwrap.label.clone(), convert: unwrap.convert, filters })
@@ -44,7 +44,7 @@ impl CompiledUnwrap {
     }
 }
 
-/// Converts whole and fractional seconds separately, to preserve precision for long durations.
+/// Converts nanoseconds to seconds. Whole and fractional seconds are converted separately, to preserve precision for long durations.
 fn seconds(nanoseconds: i64) -> f64 {
     const SECOND: i64 = 1_000_000_000;
     (nanoseconds / SECOND) as f64 + (nanoseconds % SECOND) as f64 / 1e9

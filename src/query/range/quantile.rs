@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 
 use super::{Fold, Folds, PointRange};
 
-/// A Fenwick tree over the ranks that are in the window. Node n counts the present ranks below n, down to n with its lowest set bit
-/// cleared.
+/// A Fenwick tree that tracks which of a series' values are in the sliding window, by rank (position in sorted order). Node n counts the
+/// present ranks below n, down to n with its lowest set bit cleared.
 struct RankTree {
     nodes: Vec<u32>,
 }
@@ -23,7 +23,8 @@ impl RankTree {
         }
     }
 
-    /// Returns the present rank that has `before` present ranks below it. More than `before` ranks must be present.
+    /// Returns the rank of the value in the window that has `before` smaller values in the window. The window must hold more than `before`
+    /// values.
     fn nth(&self, mut before: u32) -> usize {
         let mut below = 0;
         let mut stride = self.nodes.len().next_power_of_two();

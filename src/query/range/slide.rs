@@ -1,11 +1,12 @@
-//! Generic sliding-window aggregation. It takes a constant number of joins per item, however much the windows overlap.
+//! Generic sliding-window aggregation. It takes a constant number of merges per item, however much the windows overlap.
 
 use super::PointRange;
 
-/// A two-stack queue of the items in the window. Each entry of `older` is already joined with all later entries of `older`, so the oldest
-/// item can be removed without recomputing.
+/// A two-stack queue of the items in a sliding window. Each entry of `older` is already merged with all later entries of `older`, so the
+/// oldest item can be removed without recomputing the aggregate.
 struct SlidingWindow<T> {
-    /// Suffix aggregates with the oldest last, each with the end of its item's point range.
+    /// For each older item, the evaluation step at which it leaves the window, and its aggregate with all later items in this stack. The
+    /// oldest is last.
     older: Vec<(u32, T)>,
     newer: Vec<(u32, T)>,
     joined_newer: Option<T>,
@@ -20,7 +21,7 @@ impl<T: Clone> SlidingWindow<T> {
         self.newer.push((past, item));
     }
 
-    /// Removes the items whose point range ends at or before `point`.
+    /// Removes the items that are no longer in the window at evaluation step `point`.
     fn evict(&mut self, point: u32, join: impl Fn(&mut T, &T)) {
         loop {
             if self.older.is_empty() {
@@ -39,8 +40,8 @@ impl<T: Clone> SlidingWindow<T> {
     }
 }
 
-/// For each point below `points` that has items, emits the join of all items whose range contains it. The starts and the ends of the ranges
-/// must both be non-decreasing. `join` adds a later item to an earlier one.
+/// For each evaluation step below `points` that has items, emits the aggregate of all items whose range of steps contains it. The starts
+/// and the ends of the ranges must both be non-decreasing. `join` merges a later item into an earlier one.
 pub(super) fn slide<T: Clone>(
     items: Vec<(PointRange, T)>,
     points: u32,

@@ -1,5 +1,5 @@
-//! An open batch or block. Selects rows by stream and time, and applies the filters that do not need fully decoded records. Errors include
-//! the chunk's location.
+//! A chunk (a head batch or segment block) that is open for reading. Selects rows by stream and time, and applies the filters that do not
+//! need fully decoded records. Errors include the chunk's location.
 
 use std::ops::RangeInclusive;
 
@@ -19,7 +19,7 @@ pub(super) struct OpenChunk<'a> {
     pub(super) source: &'a ChunkSource,
     pub(super) span: Summary,
     pub(super) records: RecordReader,
-    /// For each stream, the earliest visible timestamp, or `None` if the stream is excluded.
+    /// For each stream, the timestamp before which retention rules hide its records, or `None` if the query excludes the stream.
     pub(super) visible_from: Vec<Option<i64>>,
 }
 
@@ -29,7 +29,7 @@ impl OpenChunk<'_> {
         outcome.map_err(|error| self.source.query_error(self.shard, &error))
     }
 
-    /// Selects the visible rows within a time range.
+    /// Selects the rows within a time range that belong to the queried streams and are not hidden by retention.
     pub(super) fn select_rows(&self, time: &RangeInclusive<i64>) -> Result<RowSelection, QueryError> {
         if let Some(picked) = self.select_rows_by_minute(time)? {
             return Ok(picked);
@@ -57,8 +57,8 @@ impl OpenChunk<'_> {
         Ok(picked)
     }
 
-    /// Like `pick`, but uses the per-minute row counts instead of timestamps. Returns `None` if the range is not aligned to minutes or the
-    /// counts cannot be used.
+    /// Like `select_rows`, but uses the block's per-minute row counts instead of decoding timestamps. Returns `None` if the range is not
+    /// aligned to minutes or the counts cannot be used.
     fn select_rows_by_minute(&self, time: &RangeInclusive<i64>) -> Result<Option<RowSelection>, QueryError> {
         let (after, through) = (time.start().saturating_sub(1), *time.end());
         let is_whole = self.span.min_timestamp > after && self.span.max_timestamp <= through;
@@ -75,7 +75,7 @@ impl OpenChunk<'_> {
         Ok(self.with_location(self.records.minutes(&mut pick))?.then_some(picked))
     }
 
-    /// Returns true if every stream in the chunk is either fully visible or fully excluded.
+    /// Returns true if, for every stream in this batch or block, the query sees either all of its records or none.
     pub(super) fn has_no_partly_hidden_stream(&self) -> bool {
         self.visible_from.iter().flatten().all(|from| *from <= self.span.min_timestamp)
     }
@@ -90,8 +90,8 @@ impl OpenChunk<'_> {
         }
     }
 
-    /// Removes the rows that fail the pipeline's filters on stored labels. Returns true if the remaining rows need no more processing:
-    /// there are no other stages, and no row has an error.
+    /// Removes the rows that fail the pipeline's leading filters on stream labels and metadata. Returns true if the remaining rows need no
+    /// more processing: there are no other stages, and no row has an error.
     pub(super) fn apply_stored_filters(
         &self,
         pipeline: &Pipeline,
@@ -116,10 +116,10 @@ impl OpenChunk<'_> {
     }
 }
 
-/// The class of the rows that pass with an error.
+/// The tag that the row classifier gives to rows that pass the label filters with `__error__` set.
 const WITH_ERROR: u32 = 1;
 
-/// Classifies rows by the pipeline's filters on stored labels.
+/// Applies a pipeline's leading label filters to the stream labels and metadata of rows, and tags those that pass with an error.
 struct StoredFilterClassifier<'a> {
     pipeline: &'a Pipeline,
     streams: &'a [Stream],

@@ -1,5 +1,5 @@
-//! Collects the first matching records in a given order, from chunks that may arrive in any order. The result is limited by record count
-//! and by the message size between nodes.
+//! Collects the first matching records in a given order, from batches and blocks that may arrive in any order. The result is limited by
+//! record count and by the message size between nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::pipeline::{LabelOrigin, Pipeline, PipelineInput, ProcessedRecord};
 
 /// A conservative estimate of a record's encoded size, excluding its strings.
 const RECORD_BYTES: usize = 64;
-/// The encoding overhead of one string.
+/// The bytes that encoding adds to each string in a shard's result.
 const TEXT_BYTES: usize = 5;
 
 /// The order in which records are returned.
@@ -54,7 +54,7 @@ impl RecordOrder {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CollectOptions {
     pub(super) order: RecordOrder,
-    /// An inclusive start and an optional exclusive end.
+    /// The time range: an inclusive start and an optional exclusive end.
     pub(super) time: (i64, Option<i64>),
     pub(super) from: u64,
     pub(super) after: Option<SortKey>,
@@ -81,11 +81,11 @@ impl CollectedRecord {
 pub(super) struct RecordCollector {
     options: CollectOptions,
     pipeline: Arc<Pipeline>,
-    /// Sorted by key only after truncation.
+    /// The records collected so far. They are sorted only when the list is truncated to the limit.
     kept: Vec<CollectedRecord>,
     /// The estimated encoded size of the records and all streams.
     bytes: usize,
-    /// Records at or after this key are discarded.
+    /// The sort key at which the result was truncated. Records at or after it are discarded.
     cutoff: Option<SortKey>,
     streams: Vec<Stream>,
     indexes: BTreeMap<Stream, u32>,
@@ -102,7 +102,7 @@ impl RecordCollector {
         self.options.order
     }
 
-    /// Returns true if no record of a chunk that starts at `first` can be in the result.
+    /// Returns true if a batch or block whose smallest sort key is `first` lies entirely past the point where the result was truncated.
     pub(super) fn is_past_cutoff(&self, first: SortKey) -> bool {
         self.cutoff.is_some_and(|bound| first >= bound || mutant!(LateRecordsPassedOver))
     }
@@ -139,7 +139,8 @@ impl RecordCollector {
         Ok(ChunkProgress { matched, remaining: self.process_rows(chunk, rows, control)? })
     }
 
-    /// Collects rows that passed the leading filters. Returns the rows that are still unprocessed.
+    /// Runs the rest of the pipeline on rows that passed its leading line and label filters, and collects the output. Returns the rows that
+    /// are still unprocessed.
     pub(super) fn process_rows(
         &mut self,
         chunk: &OpenChunk<'_>,
@@ -160,7 +161,8 @@ impl RecordCollector {
         Ok(picked)
     }
 
-    /// Removes rows that an earlier request returned, that are below the start offset, or that are at or after the cutoff.
+    /// Removes rows that an earlier request returned, that are below the start offset, or that sort past the point where the result was
+    /// truncated.
     fn remove_out_of_range(&self, chunk: &OpenChunk<'_>, rows: &mut RowSelection) -> Result<(), QueryError> {
         let CollectOptions { order, from, after, .. } = self.options;
         let is_free = after.is_none() && self.cutoff.is_none() && from <= chunk.span.first_offset;
@@ -260,7 +262,7 @@ impl RecordCollector {
         self.cutoff = Some(self.cutoff.map_or(key, |bound| bound.min(key)));
     }
 
-    /// Sorts the records and drops those past the limit, the message size or the existing cutoff.
+    /// Sorts the records and drops those past the record limit, the message size limit or an earlier truncation point.
     fn truncate(&mut self) {
         self.kept.sort_by_key(|kept| kept.key);
         let mut bytes = 0;

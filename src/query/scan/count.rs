@@ -44,16 +44,16 @@ pub fn group_labels(grouping: &Grouping, labels: &Labels) -> Labels {
     Labels::new(labels.iter().filter(|(name, _)| keeps(grouping, name)))
 }
 
-/// Per-point counts stored as a difference array, so a record takes two updates however many windows contain it.
+/// A count for each evaluation step, stored as a difference array, so a record takes two updates however many windows contain it.
 enum PointCounts {
-    /// Unsorted (point, difference) pairs.
+    /// Unsorted pairs of an evaluation step and the change in the count at that step.
     Sparse(Vec<(u32, i64)>),
-    /// One difference per point.
+    /// The change in the count at every evaluation step.
     Dense(Vec<i64>),
 }
 
 impl PointCounts {
-    /// Adds `amount` to the points in `first..past`.
+    /// Adds `amount` to the count of each evaluation step in `first..past`.
     fn add(&mut self, points: u32, first: u32, past: u32, amount: i64) {
         if let Self::Sparse(differences) = self
             && differences.len() * 2 > points as usize
@@ -85,7 +85,7 @@ impl PointCounts {
         }
     }
 
-    /// Returns the count at each point.
+    /// Returns the count at each evaluation step.
     fn counts(self, points: u32) -> impl Iterator<Item = u64> {
         let dense = match self {
             Self::Dense(dense) => dense,
@@ -102,16 +102,16 @@ impl PointCounts {
     }
 }
 
-/// The counts of one series.
+/// The record and byte counts of one series at each evaluation step.
 struct SeriesCounts {
     labels: Labels,
     records: PointCounts,
-    /// Line bytes, if requested.
+    /// The total line bytes at each evaluation step, if the query counts bytes.
     bytes: Option<PointCounts>,
 }
 
 impl SeriesCounts {
-    /// Adds a number of records and their line bytes to a range of points.
+    /// Adds a number of records and their line bytes to each evaluation step in a range.
     fn add(&mut self, points: u32, (first, past): PointRange, records: usize, bytes: usize) {
         self.records.add(points, first, past, i64::try_from(records).expect("a block's row count fits in an i64"));
         if let Some(tally) = &mut self.bytes {
@@ -138,7 +138,7 @@ impl SeriesCounts {
 
 pub(super) struct WindowCounter {
     pipeline: Pipeline,
-    /// Whether lines must be decoded.
+    /// Whether the query needs the text of the lines, so that they must be decoded.
     lines: bool,
     bytes_of_lines: bool,
     window: i64,
@@ -146,7 +146,7 @@ pub(super) struct WindowCounter {
     grouping: Option<Grouping>,
     series: Vec<SeriesCounts>,
     indexes: BTreeMap<Labels, u32>,
-    /// Caches the series of each stream, for records whose metadata does not affect grouping.
+    /// Caches the index of the series that each stream's records count toward, if their metadata does not affect grouping.
     by_stream: PerStreamCache<u32>,
 }
 
@@ -204,7 +204,8 @@ impl WindowCounter {
         Ok(ChunkProgress { matched, remaining: self.process_rows(chunk, rows, control)? })
     }
 
-    /// Runs the pipeline on rows that passed the leading filters, and counts them. Returns the rows that are still unprocessed.
+    /// Runs the rest of the pipeline on rows that passed its leading line and label filters, and counts them. Returns the rows that are
+    /// still unprocessed.
     pub(super) fn process_rows(
         &mut self,
         chunk: &OpenChunk<'_>,
@@ -261,8 +262,8 @@ impl WindowCounter {
         })
     }
 
-    /// A fast path for queries that need only timestamps, stream labels and metadata. Returns false without counting if a label filter
-    /// produced an error.
+    /// Counts rows without decoding them, for queries that need only timestamps, stream labels and metadata. Returns false without counting
+    /// if a label filter produced an error.
     fn count_by_stored_labels(&mut self, chunk: &OpenChunk<'_>, rows: &RowSelection) -> Result<bool, QueryError> {
         let windows = self.common_point_range(chunk);
         let Self { pipeline, grouping, series, indexes, by_stream, bytes_of_lines: bytes, points, .. } = self;
@@ -288,8 +289,9 @@ impl WindowCounter {
         Ok(true)
     }
 
-    /// A fast path for a `| json` stage whose relevant labels depend on only a few template variables. Returns false without counting if
-    /// that cannot be proven or a line produces an error.
+    /// Counts rows for a query with `| json` without parsing every line. Blocks store lines as templates and variables, and only the
+    /// variables that affect the filtered or grouped labels are read. Returns false without counting if those cannot be determined or a
+    /// line produces an error.
     fn count_by_variables(&mut self, chunk: &OpenChunk<'_>, rows: &RowSelection) -> Result<bool, QueryError> {
         let (Some(mut names), Some(Grouping::By(by)), false) =
             (self.pipeline.json_filter_labels(), &self.grouping, self.bytes_of_lines)
@@ -320,15 +322,15 @@ impl WindowCounter {
         Ok(true)
     }
 
-    /// Returns the point range shared by all of the chunk's records in the query range. Returns `None` if their ranges differ, or if bytes
-    /// are counted.
+    /// If all queried records of a batch or block fall in the same sliding windows, returns the evaluation steps of those windows. Returns
+    /// `None` if they differ, or if bytes are counted.
     fn common_point_range(&self, chunk: &OpenChunk<'_>) -> Option<Option<PointRange>> {
         let reach = self.points.covered_range(self.window);
         let (run, within) = stretch(self.points, self.window, chunk.span.min_timestamp.max(*reach.start()));
         (!self.bytes_of_lines && within.contains(&chunk.span.max_timestamp.min(*reach.end()))).then_some(run)
     }
 
-    /// Adds ranges of rows to their series.
+    /// Counts each range of rows toward the series whose index is paired with it.
     fn add_classes(&mut self, chunk: &OpenChunk<'_>, classes: Vec<(Range<u32>, u32)>) -> Result<(), QueryError> {
         if let Some(windows) = self.common_point_range(chunk) {
             if let Some(run) = windows {
@@ -356,8 +358,8 @@ impl WindowCounter {
         Ok(())
     }
 
-    /// Adds records to one series, batching consecutive records that have the same point range. `bytes(from, to)` returns the size of the
-    /// lines in `from..to`.
+    /// Counts records toward the series with index `class`, batching consecutive records that fall in the same windows. `bytes(from, to)`
+    /// returns the size of the lines in `from..to`.
     fn add(&mut self, class: u32, times: &[i64], bytes: impl Fn(usize, usize) -> usize) {
         let mut from = 0;
         while let Some(time) = times.get(from) {
@@ -432,7 +434,8 @@ fn labels_of(grouping: Option<&Grouping>, stream: &Stream, fields: &[(&str, &str
     }
 }
 
-/// Assigns lines to series with a `| json` stage and label filters, based on the relevant template variables.
+/// Assigns lines to series for a query with `| json` and label filters, looking only at the varying parts of each line that affect those
+/// labels.
 struct JsonVariableClassifier<'a> {
     pipeline: &'a Pipeline,
     names: &'a [String],

@@ -35,7 +35,7 @@ impl LabelLister {
         self.bytes
     }
 
-    /// The time range includes both ends.
+    /// Returns true if a batch or block overlaps the query's time range, including both ends.
     pub(super) fn may_hold(&self, span: &Summary) -> bool {
         span.overlaps(&(self.time.0..=self.time.1))
     }

@@ -46,7 +46,7 @@ use sample::SampleAggregator;
 use source::{ChunkSource, SegmentBlockRef};
 use stream_filter::StreamFilter;
 
-/// A point-in-time snapshot of a shard.
+/// A read-only view of a shard's head and segments at one point in time, which a query scans.
 #[derive(Clone, Debug)]
 pub struct ShardView {
     pub shard: ShardId,
@@ -63,7 +63,7 @@ pub struct ShardView {
 /// A batch or block that may contain matching records.
 struct PendingChunk {
     span: Summary,
-    /// The earliest position that any of its records can have in the requested order.
+    /// The smallest sort key that a record in this batch or block can have in the requested order.
     first: SortKey,
     source: ChunkSource,
 }
@@ -84,10 +84,10 @@ pub struct Scan {
     end: Offset,
     stream_filter: StreamFilter,
     operator: ScanOperator,
-    /// The ids that every matching line must contain.
+    /// Fingerprints of the identifiers, such as trace IDs, that the line filters require. Blocks that lack them are skipped.
     ids: IdMinimizers,
     chunks: VecDeque<PendingChunk>,
-    /// The chunk in which the scan paused, and its unprocessed rows.
+    /// The batch or block in which the scan paused, and its unprocessed rows.
     paused: Option<(PendingChunk, RowSelection)>,
     stats: ScanStats,
     pruning: PruningStats,
@@ -113,12 +113,13 @@ impl SkipCounts {
     }
 }
 
-/// The caller's decision before each record that runs through the pipeline. One step may process many slow records.
+/// Tells a scan whether to continue, pause or stop. It is checked before each record that runs through the pipeline, because one batch or
+/// block may have many slow records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScanControl {
     /// Process the record.
     Continue,
-    /// End the step, and resume at this record in the next one. Resuming reads the block again, so avoid pausing too often.
+    /// Pause the scan before this record, and resume there in the next step. Resuming reads the block again, so avoid pausing too often.
     Pause,
     /// Cancel the scan.
     Stop,
@@ -130,7 +131,7 @@ pub type ScanControlFn<'a> = &'a dyn Fn() -> ScanControl;
 /// A callback that returns true if the scan was cancelled.
 type IsCancelledFn<'a> = &'a dyn Fn() -> bool;
 
-/// The result of one step on a chunk.
+/// The progress that one scan step made through a batch or block.
 struct ChunkProgress {
     /// The number of records that matched the time range and stream selector.
     matched: u64,
@@ -139,7 +140,7 @@ struct ChunkProgress {
 }
 
 impl ScanOperator {
-    /// Processes a chunk.
+    /// Processes the records of one batch or block.
     fn read(&mut self, chunk: &OpenChunk<'_>, control: ScanControlFn<'_>) -> Result<ChunkProgress, QueryError> {
         let whole = |matched| ChunkProgress { matched, remaining: RowSelection::default() };
         match self {
@@ -151,7 +152,7 @@ impl ScanOperator {
         }
     }
 
-    /// Resumes a paused chunk. Returns the rows that are still unprocessed.
+    /// Continues processing a batch or block in which the scan paused. Returns the rows that are still unprocessed.
     fn resume(
         &mut self,
         chunk: &OpenChunk<'_>,
@@ -178,7 +179,7 @@ impl ScanOperator {
         }
     }
 
-    /// Returns the ids that every matching line must contain.
+    /// Returns the fingerprints of the identifiers, such as trace IDs, that a line must contain to pass the line filters.
     fn ids(&self) -> IdMinimizers {
         match self {
             Self::Collect(collector) | Self::DetectFields(collector, _) => {
@@ -234,7 +235,7 @@ fn offset_collector(query: &OffsetQuery) -> Result<RecordCollector, QueryError> 
     Ok(RecordCollector::new(wanted, Pipeline::new(query.logs.as_ref().map_or(&[], |logs| &logs.stages))?))
 }
 
-/// Returns the operator and stream selectors for an overview request.
+/// Returns the scan operator and stream selectors for a volume, patterns or detected fields request.
 fn overview_operator(
     want: &OverviewOperation,
     tenant_label: bool,
@@ -270,7 +271,7 @@ fn detect_fields(collector: RecordCollector, mut fields: FieldSet) -> Vec<Partia
 }
 
 impl Scan {
-    /// Selects the chunks to read, without reading them.
+    /// Prepares a scan by selecting the head batches and segment blocks to read, without reading them.
     ///
     /// # Errors
     /// `QueryError::Parse` if a matcher or filter does not compile. `QueryError::Removed` if retention has removed the requested start
@@ -344,8 +345,8 @@ impl Scan {
         PendingChunk { first: self.operator.first(&span), span, source }
     }
 
-    /// Returns the reason to skip a chunk, or `None` if it must be read. A lost block cannot be skipped by stream, because its streams are
-    /// unknown.
+    /// Returns the reason to skip a batch or block, or `None` if it must be read. A block of a lost segment cannot be skipped by stream,
+    /// because its streams are unknown.
     fn skip(&mut self, source: &ChunkSource) -> Option<SkipReason> {
         let span = source.summary();
         if !self.operator.may_hold(&span) {
@@ -364,7 +365,7 @@ impl Scan {
         Some(skip)
     }
 
-    /// Processes one chunk. Returns true if there is more to do.
+    /// Processes one batch or block. Returns true if there is more to do.
     ///
     /// # Errors
     /// `QueryError::Damaged` for corrupt data, `QueryError::Storage` for a failed read, and `QueryError::Memory` if the per-query memory
@@ -415,7 +416,7 @@ impl Scan {
         if let ScanOperator::Collect(collector) | ScanOperator::DetectFields(collector, _) = &self.operator
             && collector.is_past_cutoff(chunk.first)
         {
-            // Chunks are sorted, so no remaining chunk can have a record within the limit.
+            // Batches and blocks are visited in result order, so none of the remaining ones can have a record within the query's limit.
             for beyond in std::iter::once(chunk).chain(self.chunks.drain(..)) {
                 match beyond.source {
                     ChunkSource::Head(_) => self.pruning.batches.beyond_limit += 1,

@@ -48,8 +48,9 @@ impl OverviewScanner {
         span.max_timestamp >= start && span.min_timestamp < end
     }
 
-    /// Counts a chunk's volume from its summary without reading it, and returns true on success. This requires that all of its records
-    /// match and fall in the same bucket and series. `streams` gives each stream with its earliest visible timestamp.
+    /// Counts the volume of a batch or block from its summary without reading it, and returns true on success. This requires that all of
+    /// its records match and fall in the same time bucket and series. `streams` gives each stream with the earliest timestamp that
+    /// retention does not hide.
     pub(super) fn add_from_summary<'a>(
         &mut self,
         span: &Summary,
@@ -94,7 +95,7 @@ impl OverviewScanner {
             ),
             Self::Patterns(_, miner) => {
                 let is_done = chunk.with_location(mine_templates(miner, &chunk.records, &picked, stopped))?;
-                // After a cancellation the counts are incomplete.
+                // If the scan was cancelled, the pattern counts are incomplete.
                 if stopped() {
                     return Err(QueryError::Cancelled);
                 }
@@ -150,7 +151,8 @@ fn mine_lines(miner: &mut PatternMiner, rows: &Rows, stopped: IsCancelledFn<'_>)
     Ok(())
 }
 
-/// Mines patterns per line template. Returns false without counting for a head batch, which has no templates.
+/// Mines patterns once per line template (the text that similar lines of a block share) instead of once per line. Returns false without
+/// counting for a head batch, which has no templates.
 fn mine_templates(
     miner: &mut PatternMiner,
     records: &RecordReader,
@@ -192,7 +194,7 @@ impl FieldClassifier for LevelClassifier {
     }
 }
 
-/// Feeds the line templates of a sealed block to the pattern miner.
+/// Feeds a sealed block's lines to the pattern miner in groups that share a template (their constant text).
 struct TemplateMiner<'a> {
     miner: &'a mut PatternMiner,
     levels: &'a [String],
@@ -233,7 +235,7 @@ impl GroupVisitor for TemplateMiner<'_> {
 }
 
 impl TemplateMiner<'_> {
-    /// Counts rows that have the same level.
+    /// Counts rows that share a line template and a log level under their pattern, per time bucket.
     fn count(&mut self, alike: &TemplateGroup<'_, '_>, level: u32, rows: &[u32]) -> Result<(), BlockError> {
         let mut samples: Vec<(u32, u64)> = Vec::new();
         for row in rows {

@@ -1,4 +1,4 @@
-//! Runs the pipeline of a metric query, and aggregates unwrapped values per series and point range.
+//! Runs the pipeline of a metric query, and aggregates unwrapped values per series and sliding window.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -34,9 +34,11 @@ pub(super) fn needs_lines(stages: &[Stage]) -> bool {
     })
 }
 
-/// Runs the pipeline on each row that is in a window, and calls `each` for those that pass. Returns the number of rows handled.
+/// Runs the pipeline on each row that is in one of the query's sliding windows, and calls `each` for those that pass. Returns the number of
+/// rows handled.
 ///
-/// The rows must have passed the leading filters and include all metadata. If `lines` is false, every line is treated as empty.
+/// The rows must have passed the pipeline's leading line and label filters, and include all metadata. If `lines` is false, every line is
+/// treated as empty.
 pub(super) fn process(
     pipeline: &Pipeline,
     rows: &Rows,
@@ -92,7 +94,7 @@ pub(super) fn series_of(fields: &RecordLabels<'_>, grouping: Option<&Grouping>) 
     Ok(Labels::new(kept.map(|(name, value, _)| (name, value))))
 }
 
-/// Aggregates unwrapped values.
+/// Aggregates the values that `unwrap` extracts from one shard's records, per series and sliding window.
 pub(super) struct SampleAggregator {
     shard: ShardId,
     pipeline: Pipeline,
@@ -149,7 +151,7 @@ impl SampleAggregator {
         Ok(ChunkProgress { matched, remaining: self.process_rows(chunk, rows, control)? })
     }
 
-    /// Aggregates rows that passed the leading filters. Returns the rows that are still unprocessed.
+    /// Aggregates rows that passed the pipeline's leading line and label filters. Returns the rows that are still unprocessed.
     pub(super) fn process_rows(
         &mut self,
         chunk: &OpenChunk<'_>,

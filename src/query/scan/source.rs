@@ -64,7 +64,8 @@ impl ChunkSource {
         }
     }
 
-    /// Returns false if the lines definitely do not contain these ids. Returns true on a read error, which the next read then reports.
+    /// Returns false if no line in this batch or block contains the identifiers, such as trace IDs, that `ids` describes. Returns true on a
+    /// read error, which the next read then reports.
     pub(super) fn may_hold(&self, ids: &IdMinimizers) -> bool {
         let found = match self {
             Self::Head(batch) => batch.may_contain(ids),
@@ -84,7 +85,8 @@ impl ChunkSource {
             Self::Sealed(location) => {
                 let streams = location.segment.shared_streams_of(location.block);
                 L1Block::open_at(Arc::new(location.clone()), location.len(), streams).and_then(|block| {
-                    // A misplaced block has valid checksums too, so compare its summary.
+                    // A block read from the wrong position has valid checksums too, so compare its summary with the one in the segment's
+                    // index.
                     let summary_matches = block.summary() == self.summary();
                     if summary_matches { block.records() } else { Err(BlockError::Malformed { part: "summary" }) }
                 })
@@ -99,7 +101,7 @@ impl ChunkSource {
             return QueryError::Storage { shard, what: what.clone() };
         }
         let (range, location) = match self {
-            Self::Head(batch) => (None, format!("the batch of entry {} at offset {}", batch.index(), batch.base())),
+            Self::Head(batch) => (None, format!("the in-memory batch of Raft entry {} at offset {}", batch.index(), batch.base())),
             Self::Sealed(SegmentBlockRef { segment, block }) => {
                 (Some(segment.range(*block)), format!("{} block {block}", segment.path()))
             }

@@ -1,4 +1,4 @@
-//! Decides which streams a scan reads, and the earliest visible timestamp of each.
+//! Decides which streams a scan reads, and the timestamp before which retention rules hide the records of each.
 //!
 //! Thousands of blocks share the same few streams, so the result is cached per stream. A shard interns stream labels, so the cache is keyed
 //! by their address. Addresses affect only the hit rate, never the result.
@@ -42,7 +42,7 @@ impl<T: Clone> PerStreamCache<T> {
     }
 }
 
-/// A compiled rule for hiding records.
+/// A compiled rule that hides the records of matching streams before a timestamp, for retention or for a token's stream restrictions.
 #[derive(Debug)]
 struct HiddenPattern {
     tenant: Option<String>,
@@ -61,11 +61,11 @@ impl HiddenPattern {
     }
 }
 
-/// Filters streams by tenant, selectors and hiding rules.
+/// Filters streams by tenant, stream selectors, and the rules that hide records for retention or access control.
 #[derive(Debug)]
 pub(super) struct StreamFilter {
     tenant: Option<String>,
-    /// A stream must match any of these. If empty, all streams match.
+    /// The query's stream selectors. A stream must match at least one. If empty, all streams match.
     selectors: Vec<StreamPattern>,
     hidden: Vec<HiddenPattern>,
     cache: PerStreamCache<Option<i64>>,
@@ -97,7 +97,7 @@ impl StreamFilter {
         self.labeler.label(stream)
     }
 
-    /// Applies `as_queried` to the streams of `records`.
+    /// Adds the `__tenant_id__` label to the streams of `records`, if the request asks for it.
     pub(super) fn records_as_queried(&mut self, records: RecordReader) -> RecordReader {
         if self.labeler.0.is_none() {
             return records;
@@ -105,7 +105,7 @@ impl StreamFilter {
         records.map_streams(|stream| self.as_queried(stream).into_owned())
     }
 
-    /// Returns the earliest visible timestamp of a stored stream, or `None` if the stream is excluded.
+    /// Returns the earliest timestamp of a stream's records that the query may see, or `None` if it may see none.
     pub(super) fn visible_from(&mut self, stream: &Stream) -> Option<i64> {
         let Self { tenant, selectors, hidden, cache, labeler } = self;
         cache.get_or_insert_with(stream, || {
@@ -113,7 +113,8 @@ impl StreamFilter {
             let is_selected = |queried: &Stream| selectors.iter().any(|selector| selector.matches(&queried.labels));
             let wanted =
                 tenant.as_ref().is_none_or(is_of) && (selectors.is_empty() || is_selected(&labeler.label(stream)));
-            // Match against the stored labels, so that a token sees the same streams however many tenants it queries.
+            // Match the rules against the stored labels, without `__tenant_id__`, so that an access token sees the same streams however
+            // many tenants it queries.
             let hiding = || hidden.iter().filter(|hidden| hidden.matches(stream)).map(|hidden| hidden.before);
             // A stream that is hidden for all time is excluded entirely.
             wanted.then(|| hiding().max().unwrap_or(i64::MIN)).filter(|from| *from < i64::MAX)

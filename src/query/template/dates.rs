@@ -45,7 +45,7 @@ struct CivilTime {
     day_of_year: i64,
 }
 
-/// An element of a layout.
+/// An element of a Go time layout, such as `2006` for the year.
 #[derive(Clone, Copy, PartialEq)]
 enum LayoutItem {
     Year,
@@ -88,7 +88,7 @@ enum Pad {
     Space,
 }
 
-/// Each element is listed before its prefixes, so that the longest match wins.
+/// The elements of Go time layouts. Each is listed before its prefixes, so that the longest match wins.
 const PARTS: [(&str, LayoutItem); 37] = [
     ("January", LayoutItem::Month),
     ("Jan", LayoutItem::ShortMonth),
@@ -312,7 +312,7 @@ fn skip<'a>(layout: &str, text: &'a str) -> Option<&'a str> {
     Some(text)
 }
 
-/// The fields parsed so far.
+/// The date and time fields parsed from a string so far.
 #[derive(Default)]
 struct ParsedTimeFields {
     year: i64,

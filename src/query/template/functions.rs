@@ -9,7 +9,7 @@ use super::value::{TemplateOutput, TemplateValue, WorkAllowance, from_json};
 use super::{number, printf, strings};
 use crate::quantity;
 
-/// The arguments of a function call and the remaining work allowance.
+/// The arguments of a template function call, and the work that rendering may still do for this record.
 pub(super) struct FunctionCall<'c, 'r> {
     pub(super) name: &'static str,
     pub(super) args: &'c [TemplateValue<'r>],
@@ -323,7 +323,7 @@ fn slice<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, Templ
         call.work.spend((to - from).saturating_mul(WorkAllowance::STEP))?;
         return Ok(TemplateValue::List(list[from..to].to_vec().into()));
     }
-    // The bytes of a split character become U+FFFD.
+    // If the slice splits a UTF-8 character, its bytes become U+FFFD.
     Ok(TemplateValue::text(String::from_utf8_lossy(&call.text(0)?.as_bytes()[from..to]).into_owned()))
 }
 
@@ -392,7 +392,8 @@ fn unix_epoch_nanos<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue
     Ok(TemplateValue::text(call.time(0)?.to_unix(1_000_000_000).to_string()))
 }
 
-/// Infers the unit from the number of digits: days, seconds, milliseconds, microseconds or nanoseconds.
+/// Converts a Unix timestamp string to a time. Infers the unit from the number of digits: days, seconds, milliseconds, microseconds or
+/// nanoseconds.
 fn unix_to_time<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
     let text = call.text(0)?;
     let number = text.parse::<i64>().ok();

@@ -226,12 +226,12 @@ pub(super) fn round<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue
     let whole = scaled.trunc();
     let up = if scaled - whole >= from { 1.0 } else { 0.0 };
     let rounded = (whole + up) / scale;
-    // If scaling overflows, there is nothing to round.
+    // If multiplying by the power of ten overflowed, the number has no digits to round at that position.
     let found = if rounded.is_finite() { rounded.copysign(number) } else { number };
     Ok(TemplateValue::Float(if found == 0.0 { 0.0 } else { found }))
 }
 
-/// `coefficient` times ten to the power of `exponent`.
+/// A decimal number: `coefficient` times ten to the power of `exponent`.
 #[derive(Clone, Copy)]
 struct Decimal {
     coefficient: i128,

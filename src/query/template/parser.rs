@@ -21,12 +21,12 @@ pub(super) struct TemplateExpr {
     depth: usize,
 }
 
-/// How a regular expression is used.
+/// The template function that a regular expression is passed to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RegexUse {
     Count,
     Replace,
-    /// `$` in the replacement is literal.
+    /// `regexReplaceAllLiteral`, which does not expand `$` in the replacement.
     ReplaceLiteral,
 }
 
@@ -39,7 +39,7 @@ pub(super) enum TemplateExprKind {
     Text(String),
     /// `.`
     Dot,
-    /// A variable by slot index. Slot 0 is `$`.
+    /// A template variable, by its index in the renderer's variable list. Index 0 is `$`.
     Variable(usize),
     Field(Box<TemplateExpr>, String),
     /// `__line__`
@@ -47,9 +47,9 @@ pub(super) enum TemplateExprKind {
     /// `__timestamp__`
     Timestamp,
     Call(&'static TemplateFunction, Vec<TemplateExpr>),
-    /// Evaluates to the first false argument, or the last.
+    /// `and`, which evaluates to the first false argument, or the last.
     And(Vec<TemplateExpr>),
-    /// Evaluates to the first true argument, or the last.
+    /// `or`, which evaluates to the first true argument, or the last.
     Or(Vec<TemplateExpr>),
     Regex(RegexUse, Box<Regex>, Vec<TemplateExpr>),
 }
@@ -69,9 +69,9 @@ pub(super) enum TemplateNode {
         text: String,
     },
     Write(TemplateExpr),
-    /// `$x := ..` or `$x = ..`
+    /// An assignment to a template variable: `$x := ..` or `$x = ..`.
     Set(usize, TemplateExpr),
-    /// `if`, or `with` if `changes_dot` is set.
+    /// An `if` block, or a `with` block if `changes_dot` is set.
     Conditional {
         changes_dot: bool,
         arms: Vec<ConditionalArm>,
@@ -97,7 +97,7 @@ pub(super) struct TemplateTree {
     pub(super) regexes: usize,
 }
 
-/// The terminator of a list of nodes.
+/// The action that ends a template block: `{{end}}`, `{{else}}` or the end of the template.
 #[derive(Clone, Copy, PartialEq)]
 enum BlockTerminator {
     End,
@@ -111,7 +111,7 @@ enum BlockTerminator {
 struct TemplateParser {
     tokens: Vec<(TemplateToken, usize)>,
     at: usize,
-    /// The names of the variables in scope, by slot index.
+    /// The names of the template variables in scope. A variable's position here is its index when rendering.
     variables: Vec<String>,
     variables_max: usize,
     regexes: usize,
@@ -279,7 +279,7 @@ impl TemplateParser {
         }
     }
 
-    /// Declares a variable (`$x :=`) or resolves an existing one. Returns its slot index.
+    /// Declares a template variable (`$x :=`) or resolves an existing one. Returns its index.
     fn variable(&mut self, name: String, at: usize, declare: bool) -> Result<usize, TemplateError> {
         if declare {
             self.variables.push(name);

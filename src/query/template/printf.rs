@@ -50,7 +50,7 @@ struct Printer<'c, 'r> {
     out: TemplateOutput,
 }
 
-/// `printf format values..`
+/// The `printf` template function, which formats its arguments with a Go format string.
 pub(super) fn printf<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
     let mut printer =
         Printer { values: &call.args[1..], next: 0, has_explicit_index: false, out: TemplateOutput::default() };
@@ -78,7 +78,7 @@ impl<'c, 'r> Printer<'c, 'r> {
         self.out.push(")")
     }
 
-    /// Writes a value with its type, for an inline error.
+    /// Writes a value with its type, for an error in the output such as `%!d(string=x)`.
     fn typed(&mut self, value: &TemplateValue<'_>) -> Result<(), TemplateErrorKind> {
         if *value != TemplateValue::Nil {
             self.out.push(value.kind())?;

@@ -12,7 +12,7 @@ use super::functions::{FunctionCall, text as text_of};
 use super::parser::{ConditionalArm, RegexUse, TemplateExpr, TemplateExprKind, TemplateNode, TemplateTree};
 use super::value::{TemplateOutput, TemplateValue, WorkAllowance};
 
-/// The control flow after a node.
+/// Tells the enclosing `range` loop whether a template node hit `break` or `continue`.
 #[derive(Clone, Copy, PartialEq)]
 enum LoopFlow {
     Next,
@@ -154,7 +154,7 @@ impl<'r, 'a: 'r> Renderer<'r, 'a> {
         Ok(LoopFlow::Next)
     }
 
-    /// Evaluates an expression and charges its work.
+    /// Evaluates a template expression and counts its cost against the per-record work limit.
     fn value(&mut self, expr: &'r TemplateExpr) -> Result<TemplateValue<'r>, TemplateError> {
         let error_here = |cause| TemplateError { at: expr.at, cause };
         let value = match &expr.kind {

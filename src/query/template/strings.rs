@@ -168,7 +168,8 @@ pub(super) fn has_suffix<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<Template
     Ok(TemplateValue::Bool(call.text(1)?.ends_with(call.text(0)?)))
 }
 
-/// As in Go, a character is unchanged if its case mapping has several characters.
+/// Returns the upper- or lower-case mapping `other` of a character. As in Go, the character is unchanged if the mapping has several
+/// characters.
 fn cased<I: Iterator<Item = char>>(c: char, mut other: I) -> char {
     match (other.next(), other.next()) {
         (Some(other), None) => other,
@@ -215,7 +216,7 @@ pub(super) fn b64enc<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValu
     Ok(TemplateValue::text(out))
 }
 
-/// Invalid UTF-8 is replaced with U+FFFD, because lines must be valid strings.
+/// Decodes base64. Invalid UTF-8 is replaced with U+FFFD, because lines must be valid strings.
 pub(super) fn b64dec<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
     let bytes = decoded(call.text(0)?).ok_or_else(|| call.invalid_value(0, "base64 string"))?;
     Ok(TemplateValue::text(String::from_utf8_lossy(&bytes).into_owned()))

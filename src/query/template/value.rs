@@ -61,7 +61,7 @@ impl<'a> TemplateValue<'a> {
         }
     }
 
-    /// Writes the value as an action does.
+    /// Writes the value as the output of a `{{..}}` action.
     pub(super) fn write(&self, out: &mut TemplateOutput) -> Result<(), TemplateErrorKind> {
         match self {
             Self::Nil => out.push("<no value>"),
@@ -169,12 +169,12 @@ impl TemplateOutput {
     }
 }
 
-/// The remaining work allowance of one rendering. One unit is about one byte processed.
+/// The work that a template may still do while rendering one record. One unit is about one byte processed.
 #[derive(Debug)]
 pub(super) struct WorkAllowance(usize);
 
 impl WorkAllowance {
-    /// The fixed cost of one evaluation step.
+    /// The fixed cost, in work units, of evaluating one template expression or loop iteration.
     pub(super) const STEP: usize = 64;
 
     pub(super) fn new() -> Self {
