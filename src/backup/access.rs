@@ -24,7 +24,7 @@ use crate::access::{AccessState, TenantLimits, Token, TokenHash};
 pub struct AccessEntry {
     /// The limits of each tenant that had any.
     pub tenants: BTreeMap<String, TenantLimits>,
-    /// Sorted by name.
+    /// The access tokens, sorted by name.
     pub tokens: Vec<TokenEntry>,
 }
 
@@ -40,9 +40,10 @@ pub struct TokenEntry {
 /// The changes that a restore makes to tenant limits. Limits already set in the new cluster are newer than the backup and are kept.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LimitsPlan {
-    /// The limits to set. Includes those that are already equal, because an interrupted restore may not have confirmed them on every node.
+    /// The tenant limits that the restore sets. Includes limits that the cluster already has, because an interrupted restore may not have
+    /// confirmed them on every node.
     pub set: BTreeMap<String, TenantLimits>,
-    /// The tenants that keep their current, different limits.
+    /// The tenants whose current limits differ from the backup's and are left unchanged.
     pub kept: Vec<String>,
     /// The subset of `kept` whose retention differs from the backup, which changes the records that are visible.
     pub other_retention: Vec<String>,

@@ -9,18 +9,18 @@ use crate::versioned::VersionedError;
 
 #[derive(Debug, Error)]
 pub enum BackupError {
-    /// An object is corrupt.
+    /// An object in the backup store is corrupt.
     #[error("{name} is damaged: {what}")]
     Damaged {
-        /// The object's name, relative to the prefix.
+        /// The object's name, relative to the backup URL.
         name: String,
         what: String,
     },
-    /// An object was written by a newer version.
+    /// An object in the backup store was written in a newer format.
     #[error("{name} has format version {found}, but this build reads version {known}: use a newer millpond")]
     Version { name: String, found: u64, known: u64 },
     /// A segment cannot be opened, or one of its blocks fails its checksum.
-    #[error("{name}: {source}")]
+    #[error("cannot read backup segment {name}: {source}")]
     Segment { name: String, source: SegmentError },
     /// A block cannot be decoded.
     #[error("{name} is damaged in block {block}: {source}")]

@@ -24,10 +24,10 @@ pub struct BackupCatalogue {
     pub files: BTreeMap<String, Duration>,
 }
 
-/// The cleanup steps, to be applied in field order.
+/// The backups to retire and the objects to delete in one cleanup of a backup store. The steps are applied in field order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExpiryPlan {
-    /// The ids of the backups to retire.
+    /// The ids of the backups whose manifests are moved to `retired/`, to be deleted later.
     pub retire: Vec<String>,
     /// The objects to delete from `segments/`.
     pub files: Vec<String>,

@@ -45,7 +45,7 @@ const VERSION_1: u64 = 1;
 /// The manifest of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupManifest {
-    /// Ids sort by start time.
+    /// The backup's id. Ids sort by start time.
     pub id: String,
     #[serde(with = "hex")]
     pub cluster: u128,
@@ -93,11 +93,11 @@ pub struct RuleEntry {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardEntry {
     pub shard: u32,
-    /// The index of the last Raft entry in the snapshot, or zero if the shard has no snapshot.
+    /// The index of the last Raft entry in the shard's snapshot, or zero if the shard has no snapshot.
     pub index: u64,
-    /// The term of that entry.
+    /// The term of the last Raft entry in the shard's snapshot.
     pub term: u64,
-    /// In offset order.
+    /// The shard's segments, in offset order.
     pub segments: Vec<SegmentEntry>,
 }
 
@@ -108,9 +108,9 @@ pub struct SegmentEntry {
     pub from: u64,
     /// The offset of the last record.
     pub to: u64,
-    /// The object's length.
+    /// The size of the segment file, in bytes.
     pub bytes: u64,
-    /// The object's xxh3-128.
+    /// The xxh3-128 hash of the segment file.
     #[serde(with = "hex")]
     pub hash: u128,
     /// The sum of the records' digests, which does not depend on how they are encoded.
@@ -118,7 +118,7 @@ pub struct SegmentEntry {
     pub digest: u128,
     /// The earliest timestamp, in nanoseconds since the Unix epoch.
     pub earliest: i64,
-    /// The latest timestamp.
+    /// The latest record timestamp, in nanoseconds since the Unix epoch.
     pub latest: i64,
     /// The uncompressed size of lines and metadata.
     pub raw_bytes: u64,
@@ -140,13 +140,13 @@ impl From<&SegmentMeta> for SegmentEntry {
 }
 
 impl SegmentEntry {
-    /// Returns the object's name within `segments/`.
+    /// Returns the name of this segment's object within the backup store's `segments/` directory.
     #[must_use]
     pub fn object(&self) -> String {
         format!("{:032x}-{}", self.hash, self.bytes)
     }
 
-    /// Converts the entry to the form used in snapshots.
+    /// Converts this manifest entry to the segment metadata that shard snapshots use.
     #[must_use]
     pub const fn meta(&self) -> SegmentMeta {
         SegmentMeta {

@@ -16,7 +16,7 @@ pub struct ListedObject {
     pub age: Duration,
 }
 
-/// The contents of the store at the start of a backup.
+/// The segments that a backup store already has when a backup starts.
 #[derive(Clone, Debug, Default)]
 pub struct StoreContents {
     /// The segments of the cluster's newest backup, by shard, offset range and record digest.
@@ -25,7 +25,7 @@ pub struct StoreContents {
     files: BTreeMap<String, ListedObject>,
 }
 
-/// The action for one segment.
+/// Whether a backup uploads a segment or reuses an object that is already in the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SegmentAction {
     /// The store already has the segment's records, in this object.
@@ -61,8 +61,8 @@ pub fn unexpired_segments(mut segments: Vec<SegmentMeta>, first: Offset) -> Vec<
     segments
 }
 
-/// Returns the action for each segment of a shard's snapshot, in order. A new leader may have encoded the same records differently, so
-/// segments are matched by their records and not only by their bytes.
+/// Decides for each segment of a shard's snapshot, in order, whether to upload it or reuse a stored object. A new leader may have encoded
+/// the same records differently, so segments are matched by their records and not only by their bytes.
 #[must_use]
 pub fn plan(shard: ShardId, snapshot: &[SegmentMeta], known: &StoreContents) -> Vec<SegmentAction> {
     let step = |meta: &SegmentMeta| {

@@ -22,16 +22,16 @@ pub struct RestoreProgress {
     pub millpond_restore: u64,
     /// The backup's id.
     pub backup: String,
-    /// The target cluster.
+    /// The id of the cluster that the backup is restored into.
     #[serde(with = "hex")]
     pub cluster: u128,
-    /// The time of this update, in nanoseconds since the Unix epoch.
+    /// The time at which the progress was saved, in nanoseconds since the Unix epoch.
     pub updated: i64,
     /// For each shard of the backup, the number of segments that are fully restored, counted in offset order.
     pub done: BTreeMap<u32, usize>,
     /// Whether all segments are restored.
     pub finished: bool,
-    /// Whether every node has applied the tenant limits.
+    /// Whether every node has applied the restored tenant limits.
     #[serde(default)]
     pub limits: bool,
     /// Whether the tokens were restored. They are restored once, so a repeated restore does not undo a revocation.
@@ -55,7 +55,7 @@ impl RestoreProgress {
         }
     }
 
-    /// Returns the object's name within `restores/`.
+    /// Returns the name of a restore's progress file within the backup store's `restores/` directory.
     #[must_use]
     pub fn object(backup: &str, cluster: ClusterId) -> String {
         format!("{backup}-{cluster}.json")
@@ -87,8 +87,8 @@ impl RestoreProgress {
         Ok(progress)
     }
 
-    /// Returns whether the restore can be resumed, which requires that the cluster still remembers the idempotency keys used since this
-    /// update.
+    /// Returns whether this progress is recent enough to resume from. Records sent after it was saved are sent again, so the cluster must
+    /// still remember their idempotency keys.
     #[must_use]
     pub fn is_fresh(&self, now: i64) -> bool {
         let max_age = i64::try_from(KEY_TTL.as_nanos() / 2).unwrap_or(i64::MAX);

@@ -18,13 +18,13 @@ use crate::label::Labels;
 use crate::limits::{BATCH_RAW_BYTES_MAX, BATCH_ROWS_MAX, RESTORE_REQUEST_RAW_BYTES};
 use crate::record::{Record, StreamRecords, Text};
 
-/// The overhead counted per row, field or label in addition to its text. It is higher than the overhead that any other module counts.
+/// The bytes counted per row, field or label in addition to its text when sizing a restore request. It is higher than the overhead that any
+/// other module counts.
 const OVERHEAD_BYTES: usize = 16;
 
-/// One request of a restore.
+/// A request that writes a batch of backed-up records to the cluster being restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreRequest {
-    /// The idempotency key.
     pub key: IdempotencyKey,
     /// The encoded batch.
     pub body: Bytes,
@@ -40,12 +40,12 @@ pub struct Replay {
     order: Vec<(u32, u32)>,
     at: usize,
     number: u64,
-    /// The common prefix of the data that is hashed into each key.
+    /// The bytes that identify the backup and segment. They are hashed with each request's number to form its idempotency key.
     seed: Vec<u8>,
 }
 
 impl Replay {
-    /// Creates a replay from all rows of a segment.
+    /// Prepares the restore requests for a segment, given all of its decoded rows.
     #[must_use]
     pub fn new(backup: &str, shard: ShardId, entry: &SegmentEntry, rows: Vec<Rows>) -> Self {
         let number = |number: usize| u32::try_from(number).expect("bounded by the size of a segment and a block");

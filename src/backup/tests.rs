@@ -272,7 +272,7 @@ impl StoreModel {
     }
 }
 
-/// Stream, timestamp, line, metadata.
+/// A test record: stream number, timestamp, line and metadata.
 type Row = (u8, i64, String, Vec<(String, String)>);
 
 fn records() -> impl Strategy<Value = Vec<Row>> {

@@ -27,13 +27,13 @@ use crate::versioned;
 const VERSION: u8 = 1;
 const SCRUB_VERSION: u8 = 2;
 
-/// Asks a leader to seal a shard.
+/// Asks a shard's leader to write its in-memory records to a segment, so that a backup can copy them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealRequest {
     pub shard: ShardId,
 }
 
-/// Asks a node to scrub one of its segments.
+/// Asks a node to check one of its segments for corruption and repair it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScrubRequest {
     pub shard: ShardId,

@@ -20,9 +20,9 @@ use crate::limits;
 /// The thresholds for compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompactionThresholds {
-    /// The target of the first tier, in raw bytes.
+    /// The uncompressed size, in bytes, to which small segments are first compacted.
     pub first: u64,
-    /// The target of the second tier, in raw bytes. A segment of this size is not compacted further.
+    /// The uncompressed size, in bytes, that the second and last compaction aims for. A segment of this size is not compacted further.
     pub full: u64,
     /// A shard with more segments than this is compacted even if the node is busy.
     pub segments: usize,
@@ -38,7 +38,7 @@ impl Default for CompactionThresholds {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompactionPolicy {
     sizes: CompactionThresholds,
-    /// The length of a time window, in nanoseconds.
+    /// The length of a time window, in nanoseconds. Segments are compacted together only if their newest records are in the same window.
     window: i64,
 }
 
@@ -69,8 +69,8 @@ impl CompactionPolicy {
         Some((run.first()?.from, run.last()?.to))
     }
 
-    /// Returns the oldest run of adjacent segments that are each smaller than `below` and together reach `size` or the limit on inputs.
-    /// With `ends`, a run that can no longer grow also qualifies.
+    /// Returns the oldest run of adjacent segments that are each smaller than `below` and together reach `size` bytes or the maximum number
+    /// of segments per compaction. With `ends`, a run that can no longer grow also qualifies.
     fn find_run<'s>(
         &self,
         segments: &'s [SegmentMeta],
@@ -196,7 +196,7 @@ mod tests {
     }
 
     proptest! {
-        /// Holds for any sequence of head sizes and late records.
+        /// Checks write amplification for any sequence of segment sizes and late records.
         #[test]
         fn no_record_is_compacted_more_than_twice_and_few_small_segments_remain(
             heads in prop::collection::vec((1_u64..60, 0_i64..4), 1..200),

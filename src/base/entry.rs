@@ -30,10 +30,10 @@ pub enum EntryKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub index: Index,
-    /// The term in which a leader proposed it.
+    /// The term in which a leader proposed the entry.
     pub term: Term,
     pub kind: EntryKind,
-    /// The proposed bytes. A batch is encoded once and never re-encoded.
+    /// The proposed command, as opaque bytes. A batch of records is encoded once and never re-encoded.
     pub payload: Bytes,
 }
 
@@ -42,13 +42,13 @@ pub struct Entry {
 pub struct HardState {
     /// The latest term that the replica has seen.
     pub term: Term,
-    /// The replica that it voted for in that term.
+    /// The replica that this one voted for in the current term.
     pub vote: Option<ReplicaId>,
     /// The highest index known to be committed. This is only a hint and may lag.
     pub commit: Index,
 }
 
-/// The index and term of a Raft entry, such as the last one that a snapshot covers. Zero means that nothing was trimmed.
+/// The index and term of a Raft entry, such as the last one that a snapshot covers. Zero stands for the start of the Raft log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
     pub index: Index,
@@ -172,7 +172,7 @@ impl Members {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveredRaftLog {
     pub hard_state: HardState,
-    /// The last entry that was trimmed.
+    /// The last entry that was removed from the start of the Raft log.
     pub trimmed: Position,
     /// All entries after `trimmed`, contiguous and in order.
     pub entries: Vec<Entry>,
@@ -185,15 +185,15 @@ pub struct SegmentMeta {
     pub from: Offset,
     /// The offset of the last record. The segment contains every offset in between.
     pub to: Offset,
-    /// The file's length.
+    /// The size of the segment file, in bytes.
     pub bytes: u64,
-    /// The file's xxh3-128.
+    /// The xxh3-128 hash of the segment file.
     pub hash: u128,
     /// The sum of the records' digests. It is the same on every replica, even if the files differ.
     pub digest: u128,
     /// The earliest timestamp, in nanoseconds since the Unix epoch.
     pub min_timestamp: i64,
-    /// The latest timestamp.
+    /// The latest record timestamp, in nanoseconds since the Unix epoch.
     pub max_timestamp: i64,
     /// The uncompressed size of lines and metadata.
     pub raw_bytes: u64,
@@ -263,7 +263,7 @@ pub struct ShardSnapshot {
     pub first_offset: Offset,
     /// The offset of the next record.
     pub next_offset: Offset,
-    /// Shard time, in milliseconds since the Unix epoch.
+    /// The shard's replicated clock, taken from the leader's timestamps on Raft entries, in milliseconds since the Unix epoch.
     pub time: u64,
     /// All sealed segments, in offset order.
     pub segments: Vec<SegmentMeta>,

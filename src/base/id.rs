@@ -46,15 +46,16 @@ number! {
     Offset(u64)
 }
 number! {
-    /// The version of the shard map.
+    /// The version number of the shard map, which assigns replicas to nodes.
     Epoch(u64)
 }
 number! {
-    /// One run of an actor on a node, such as a replica's. Larger is newer. Completions for older incarnations are dropped.
+    /// Identifies one run of an actor, such as a replica, between restarts. Larger is newer. Results of work that an older run started are
+    /// dropped.
     Incarnation(u64)
 }
 number! {
-    /// One run of a node's process. Larger is newer.
+    /// Identifies one run of a node's process. Larger is newer.
     BootId(u64)
 }
 
@@ -103,13 +104,13 @@ wide! {
 }
 
 impl ClusterVersion {
-    /// The version of the first release.
+    /// The cluster version of the first release.
     pub const FIRST: Self = Self(1);
-    /// Adds the shard commands that require log format 3.
+    /// The cluster version that adds the shard commands of Raft log format 3.
     pub const PARTIAL_BATCHES: Self = Self(2);
-    /// Adds tokens and tenant limits.
+    /// The cluster version that adds access tokens and tenant limits.
     pub const ACCESS: Self = Self(3);
-    /// Adds the `__tenant_id__` label to shard requests.
+    /// The cluster version that adds the `__tenant_id__` label to shard requests.
     pub const TENANT_LABEL: Self = Self(4);
     /// The newest version that this build supports.
     pub const NEWEST: Self = Self::TENANT_LABEL;

@@ -57,7 +57,8 @@ impl Labels {
         self.0.iter().map(|(name, value)| name.len() + value.len()).sum()
     }
 
-    /// Returns the memory address. Labels with the same address are equal, and labels with different addresses may be too.
+    /// Returns the labels' memory address, as a cheap cache key. Labels with the same address are equal, and labels with different
+    /// addresses may be too.
     pub fn address(&self) -> usize {
         Arc::as_ptr(&self.0).addr()
     }

@@ -1,6 +1,6 @@
 //! Identifiers, limits, labels, records, time and access rules that all other crates share.
 
-/// Returns whether the named planted bug is active. [`mutant::Mutant`] lists them.
+/// Returns whether the named bug is deliberately enabled, to check that tests detect it. [`mutant::Mutant`] lists these bugs.
 #[cfg(debug_assertions)]
 #[macro_export]
 macro_rules! mutant {
@@ -9,7 +9,7 @@ macro_rules! mutant {
     };
 }
 
-/// Release builds have no planted bugs.
+/// Always `false`: release builds contain no deliberately injected bugs.
 #[cfg(not(debug_assertions))]
 #[macro_export]
 macro_rules! mutant {

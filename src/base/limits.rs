@@ -33,7 +33,7 @@ pub const BODY_STALL_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub const BODY_STALLED_BYTES_MAX: u64 = 64 * KIB as u64;
 /// The memory charged for a record in addition to its text during ingest.
 pub const RECORD_OVERHEAD_BYTES: usize = 192;
-/// The size of the first decompression buffer for a body. Each further one doubles the total.
+/// The size of the first buffer that a request body is decompressed into. Each further buffer doubles the total.
 pub const DECOMPRESS_CHUNK_BYTES: usize = 64 * KIB;
 /// The maximum size of a log line.
 pub const LINE_BYTES_MAX: usize = 256 * KIB;
@@ -47,7 +47,7 @@ pub const LABEL_NAME_BYTES_MAX: usize = KIB;
 pub const LABEL_VALUE_BYTES_MAX: usize = 2 * KIB;
 /// The maximum number of structured metadata fields per record.
 pub const METADATA_FIELDS_MAX: usize = 128;
-/// The maximum total size of a record's metadata names and values, so that a record always fits in a sub-batch.
+/// The maximum total size of a record's metadata names and values, so that a record always fits in one Raft entry.
 pub const METADATA_BYTES_MAX: usize = 64 * KIB;
 /// The maximum number of records per request, including refused ones. More get 413. An empty record takes two bytes on the wire but a
 /// hundred in memory.
@@ -72,11 +72,12 @@ pub const TENANTS_PER_QUERY_MAX: usize = 64;
 pub const TOKENS_MAX: usize = 1_000;
 /// The maximum number of tenants with their own limits. Every node keeps all of them.
 pub const TENANTS_LIMITED_MAX: usize = 1_000;
-/// The window in which a node counts the bytes that it admitted for a tenant. Usage reports reach every node within two windows.
+/// The time window in which a node counts a tenant's ingested bytes for rate limiting. Usage reports reach every node within two windows.
 pub const ALLOWANCE_WINDOW: Duration = Duration::from_secs(5);
-/// After this long without a usage report from a peer, its next report only sets a new baseline.
+/// After this long without a tenant usage report from a peer, its next report is only a new baseline and is not counted against rate
+/// limits.
 pub const USAGE_REPORT_TTL: Duration = Duration::from_secs(30);
-/// A tenant's minimum burst, in seconds of its rate, because a single node may receive all of its traffic.
+/// The minimum burst size of a tenant's rate limit, in seconds at that rate, because a single node may receive all of the tenant's traffic.
 pub const BURST_SECONDS: u64 = 10;
 /// The maximum number of tenant usage entries in one report to peers. Entries cover the node's own usage and usage relayed from others,
 /// with the most recently active tenants first.
@@ -95,21 +96,22 @@ pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 256;
 pub const REFUSALS_LISTED_MAX: usize = 10;
 // Batches and Raft entries.
 
-/// The maximum size of an encoded entry, which bounds head-of-line blocking on a link. A larger request is split into parts.
+/// The maximum size of an encoded Raft entry, which bounds head-of-line blocking between nodes. A larger request is split into parts.
 pub const ENTRY_BYTES_MAX: usize = 512 * KIB;
-/// The raw size at which a sub-batch is closed. zstd level 1 usually shrinks the data and never grows it by much.
+/// The maximum uncompressed size of one request's batch of records in a Raft entry. zstd level 1 usually shrinks the data and never grows
+/// it by much.
 pub const BATCH_RAW_BYTES_MAX: usize = 480 * KIB;
-/// The maximum number of rows per sub-batch, which keeps row numbers and scratch space small.
+/// The maximum number of records in one request's batch in a Raft entry, which keeps row numbers and scratch space small.
 pub const BATCH_ROWS_MAX: usize = 32_768;
-/// The timeout for forwarding an entry to another node. The entry is then sent again and deduplicated.
+/// The timeout for forwarding records to a shard's leader on another node. They are then sent again and deduplicated.
 pub const FORWARD_DEADLINE: Duration = Duration::from_secs(3);
 /// The clock skew from other nodes at which operators are warned.
 pub const CLOCK_SKEW_WARNING: Duration = Duration::from_secs(10);
-/// How far a leader's clock may advance shard time beyond the median of the nodes' clocks.
+/// How far a leader may advance its shard's replicated clock beyond the median of the nodes' clocks.
 pub const SHARD_TIME_AHEAD_MAX: Duration = Duration::from_secs(60);
 /// The maximum number of idempotency keys per shard. The oldest is evicted first.
 pub const KEYS_PER_SHARD_MAX: usize = MIB;
-/// How long an idempotency key is remembered, in shard time.
+/// How long an idempotency key is remembered, measured by the shard's replicated clock.
 pub const KEY_TTL: Duration = Duration::from_secs(24 * 3600);
 /// The timeout for an ingest request. It then gets 504.
 pub const INGEST_DEADLINE: Duration = Duration::from_secs(10);
@@ -120,7 +122,7 @@ pub const BACKLOG_MAX: Duration = Duration::from_secs(3);
 pub const BACKLOG_PAUSE: Duration = Duration::from_millis(50);
 /// A body up to this size is processed inline, because handing it to a worker thread takes longer than the work.
 pub const SMALL_REQUEST_BYTES: usize = 4 * KIB;
-/// While a shard has an entry in flight, smaller amounts of data wait, so that many small requests share the next entry.
+/// While a shard has a Raft entry in flight, less data than this waits, so that many small requests share the next entry.
 pub const ENTRY_BYTES_MIN: usize = 16 * KIB;
 /// The maximum number of unacknowledged entries per shard in an ingester. Further data waits and is coalesced.
 pub const ENTRIES_IN_FLIGHT_PER_SHARD_MAX: usize = 4;
@@ -131,9 +133,10 @@ pub const UNAVAILABLE_AFTER: Duration = Duration::from_millis(1_900);
 
 /// The duration of one tick of a replica's logical clock.
 pub const TICK: Duration = Duration::from_millis(100);
-/// The number of ticks per tick message. Two halves the messages on an idle node, at the cost of coarser timing.
+/// The number of Raft ticks that one timer message advances a replica by. Two halves the messages on an idle node, at the cost of coarser
+/// timing.
 pub const TICKS_AT_ONCE: u32 = 2;
-/// The number of tick messages between two status updates of an idle replica.
+/// The number of timer messages between two status updates of an idle replica.
 pub const PUBLISH_TICKS: u64 = 5;
 /// The number of ticks between a leader's heartbeats.
 pub const HEARTBEAT_TICKS: usize = 4;
@@ -151,13 +154,14 @@ pub const READS_WAITING_MAX: usize = 1_024;
 pub const PROPOSALS_WAITING_MAX: usize = 1_024;
 /// The maximum number of entries per append, which bounds the memory needed to decode many tiny ones.
 pub const APPEND_ENTRIES_MAX: usize = 4_096;
-/// The maximum entry bytes per `Apply`, so that a long backlog is applied in steps.
+/// The maximum bytes of committed Raft entries that are applied at once, so that a long backlog is applied in steps.
 pub const APPLY_BYTES_MAX: u64 = 2 * MIB as u64;
 /// The number of ticks after which a read without a quorum fails. The reader is notified within `UNAVAILABLE_AFTER`.
 pub const READ_TICKS_MAX: u32 = 18;
-/// The maximum number of concurrent fetches of old entries per replica. Further followers are served after a later heartbeat.
+/// The maximum number of concurrent WAL reads of old Raft entries for lagging followers, per replica. Further followers are served after a
+/// later heartbeat.
 pub const FETCHES_WAITING_MAX: usize = 16;
-/// The number of ticks after which an unanswered fetch may be retried.
+/// The number of Raft ticks after which an unanswered read of old entries from the WAL may be retried.
 pub const FETCH_TICKS_MAX: u32 = 50;
 /// The maximum size of a Raft message's context: the id of a read round, or the leadership transfer marker.
 pub const MESSAGE_CONTEXT_BYTES_MAX: usize = 32;
@@ -219,50 +223,52 @@ pub const REBALANCE_BYTES_APART: u64 = 1024 * MIB as u64;
 pub const REHOME_AFTER: Duration = Duration::from_secs(300);
 /// The allowed range for `REHOME_AFTER`. The minimum is longer than an election and a reconnect.
 pub const REHOME_AFTER_BOUNDS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30 * 24 * 3600));
-/// The maximum number of settings whose hashes nodes compare.
+/// The maximum number of settings whose hashes nodes exchange to detect configuration mismatches.
 pub const FINGERPRINT_KEYS_MAX: usize = 32;
-/// The maximum size of such a setting's name.
+/// The maximum size of the name of a setting whose hash nodes compare.
 pub const FINGERPRINT_KEY_BYTES_MAX: usize = 32;
 /// The maximum size of the build version that a peer reports.
 pub const BUILD_VERSION_BYTES_MAX: usize = 64;
 
 // Links between nodes.
 
-/// The maximum size of a frame.
+/// The maximum size of a frame, the unit of transmission between nodes.
 pub const FRAME_BYTES_MAX: usize = 256 * KIB;
 /// The maximum size of a message before it is split into frames.
 pub const MESSAGE_BYTES_MAX: usize = 8 * MIB;
-/// The maximum unacknowledged bulk bytes on one link.
+/// The flow control window of a connection between two nodes: the maximum bytes of data messages that are sent but not acknowledged.
 pub const LINK_CREDIT_BYTES: usize = MIB;
-/// The maximum bulk bytes queued for one peer. Further messages are dropped, and consensus recovers from that.
+/// The maximum bytes of data messages, such as Raft appends, queued for one peer. Further messages are dropped, and Raft recovers from
+/// that.
 pub const LINK_QUEUE_BYTES_MAX: usize = 16 * MIB;
 /// The maximum number of control messages queued for one peer. Further ones are dropped.
 pub const LINK_CONTROL_QUEUE_MAX: usize = 4_096;
-/// The interval between a link's heartbeats.
+/// The interval between heartbeats on a connection between two nodes.
 pub const LINK_HEARTBEAT: Duration = Duration::from_millis(250);
-/// The first stage of failure detection: after this much silence, a peer's followers campaign. Equals the minimum election timeout.
+/// The first stage of failure detection: once a peer is silent for this long, followers of the shards that it leads start elections. Equals
+/// the minimum election timeout.
 pub const LINK_CAMPAIGN_AFTER: Duration = TICK.saturating_mul(ELECTION_TICKS as u32);
 /// The second stage of failure detection: after this much silence, a peer is suspected to be down.
 pub const LINK_SUSPECT_AFTER: Duration = Duration::from_millis(1_500);
-/// The maximum number of pending calls to one peer.
+/// The maximum number of pending remote calls to one peer.
 pub const CALLS_WAITING_MAX: usize = 1_024;
-/// The bytes charged per frame in addition to its payload, so that empty frames are not free. The real header is smaller.
+/// The bytes that flow control counts per frame in addition to its payload, so that empty frames are not free. The real header is smaller.
 pub const FRAME_OVERHEAD_BYTES: usize = 256;
-/// The maximum size of the detail in a fault response. A fault with a longer detail is sent without it.
+/// The maximum size of the error detail in the response to a failed remote call. A longer detail is omitted.
 pub const FAULT_BYTES_MAX: usize = 16 * KIB;
-/// The number of requests, responses and faults queued for one peer at which further faults are dropped. Their callers time out.
+/// The number of requests and responses queued for one peer at which further error responses are dropped. Their callers time out.
 pub const LINK_CALL_QUEUE_MAX: usize = 4_096;
-/// The maximum size of a node's hello message.
+/// The maximum size of a hello, the message in which a node announces its identity and status to a peer.
 pub const HELLO_BYTES_MAX: usize = 32 * KIB;
-/// The maximum size of the reason sent to a peer whose hello was refused.
+/// The maximum size of the reason sent to a peer whose connection was refused.
 pub const REFUSAL_BYTES_MAX: usize = 512;
-/// The number of heartbeats between hellos on an established link. Changes are sent immediately.
+/// The number of heartbeats between the status messages (hellos) that a node sends to a connected peer. Changes are sent immediately.
 pub const HELLO_EVERY: u32 = 8;
-/// How long a change notification waits to be batched with others, because leaders often change together.
+/// How long a node waits before notifying its peers of a status change, to batch changes, because leaders often change together.
 pub const LINK_NOTIFY_LINGER: Duration = Duration::from_millis(5);
-/// How long a removed node remains a peer, so that it learns of its removal from the periodic hellos.
+/// How long a removed node remains a peer, so that it learns of its removal from the periodic status messages.
 pub const REMOVED_PEER_GRACE: Duration = Duration::from_secs(3);
-/// The minimum interval between two flushes of a link, so that a burst of small messages shares frames.
+/// The minimum interval between two flushes of a peer connection, so that a burst of small messages shares frames.
 pub const LINK_LINGER: Duration = Duration::from_millis(1);
 /// The timeout for connecting to a peer and being admitted, and separately for the handshake.
 pub const DIAL_DEADLINE: Duration = Duration::from_secs(1);
@@ -272,30 +278,31 @@ pub const PEER_WRITE_DEADLINE: Duration = Duration::from_secs(2);
 pub const PEER_READ_DEADLINE: Duration = Duration::from_secs(3);
 /// The maximum number of one peer's connections that are in the handshake.
 pub const HANDSHAKES_PER_PEER_MAX: usize = 4;
-/// The interval for checking whether a node's connected process is gone, while a new process waits to replace it.
+/// The interval for checking whether a peer's old process has disconnected, while a new process with the same node id waits to connect.
 pub const ARRIVAL_POLL: Duration = Duration::from_millis(20);
-/// The interval at which a data directory's generation is incremented. A stale copy is detected if it predates the last increment.
+/// The interval at which a data directory's generation counter is incremented. A restored copy of the directory is detected if it predates
+/// the last increment.
 pub const GENERATION_INTERVAL: Duration = Duration::from_secs(10);
 /// Like `GENERATION_INTERVAL`, but used if there is new information about a peer's data directory that must be persisted.
 pub const GENERATION_INTERVAL_URGENT: Duration = Duration::from_millis(500);
 /// The maximum number of peer connections that have not identified themselves yet.
 pub const PEER_ARRIVALS_MAX: usize = 64;
-/// The interval between proposals of a cluster's first entry.
+/// The interval between attempts to propose the metadata entry that creates a new cluster.
 pub const FORMATION_TICK: Duration = Duration::from_millis(250);
-/// The number of formation ticks to wait for every founding node to report its supported cluster version. This is longer than a reconnect
-/// takes. After that, the cluster starts at the first version.
+/// The number of `FORMATION_TICK` intervals that a new cluster waits for every founding node to report its supported cluster version. This
+/// is longer than a reconnect takes. After that, the cluster starts at the first version.
 pub const FOUNDERS_WAIT_TICKS: u32 = 40;
 /// The timeout for a command to reach the metadata leader and be applied there. Long enough for a few elections.
 pub const METADATA_COMMAND_DEADLINE: Duration = Duration::from_secs(10);
-/// The number of attempts at an operator's move if the shard map that it was planned on is outdated.
+/// The number of attempts at a replica move that an operator requested, if the shard map that it was planned on is outdated.
 pub const MOVE_ATTEMPTS: u32 = 3;
 /// The time within which a node learns of a new shard map: a few heartbeats of the metadata group.
 pub const MAP_PROPAGATION_TIME: Duration = Duration::from_millis(500);
-/// The interval at which the placer checks the placement of leaders and replicas. A move takes several ticks.
+/// The interval at which the placement of leaders and replicas is checked for rebalancing. A replica move takes several intervals.
 pub const PLACER_TICK: Duration = Duration::from_secs(1);
 /// Like `PLACER_TICK`, but while replicas are moving, because each move waits for several ticks in sequence.
 pub const PLACER_TICK_MOVING: Duration = Duration::from_millis(250);
-/// How long a node's status report is used for planning.
+/// How long a node's status report is used for planning replica placement.
 pub const NODE_REPORT_TTL: Duration = Duration::from_millis(3_500);
 /// The initial and maximum delay between connection attempts.
 pub const REDIAL_BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(3));
@@ -316,11 +323,12 @@ pub const WAL_GROUP_BYTES_MAX: usize = 8 * MIB;
 /// The maximum live bytes in the oldest WAL file that are rewritten so that it can be recycled. 1/64 of a file keeps write amplification
 /// below 1.02. Shards with more live bytes are sealed instead.
 pub const WAL_PIN_BYTES_MAX: u64 = MIB as u64;
-/// The maximum size of a Raft log change that may use the reserve, enough for votes, empty entries, trims and configuration changes.
+/// The maximum size of a Raft log change that may use the WAL's reserved space on a full disk, enough for votes, empty entries, trims and
+/// configuration changes.
 pub const WAL_RESERVE_OP_BYTES_MAX: u64 = 4 * KIB as u64;
 /// The maximum number of WAL files kept for reuse. Overwriting existing blocks avoids file system journal writes.
 pub const WAL_SPARE_FILES_MAX: usize = 2;
-/// The limit on the total raw size of a node's heads. Above it, the largest head is sealed.
+/// The limit on the uncompressed size of a node's unsealed records, over all shards. Above it, the shard with the most is sealed.
 pub const HEAD_BYTES_MAX: usize = 128 * MIB;
 /// The limit on the raw bytes that a node is sealing: several heads per sealing thread, and half of `HEAD_BYTES_MAX`. At this limit, memory
 /// pressure starts no further seals. If all heads together exceed `HEAD_BYTES_MAX` plus this, writes are throttled, and once they exceed it
@@ -329,29 +337,31 @@ pub const SEALING_BYTES_MAX: usize = 64 * MIB;
 /// The raw ingest rate of a node, over all its replicas, at the point where writes would be refused for lack of memory. The allowed rate is
 /// higher the further the node is from that point. Any host can seal this fast, so heads settle at the size where ingest equals sealing.
 pub const THROTTLED_BYTES_PER_SECOND: u64 = 4 * MIB as u64;
-/// The maximum throttling delay of an entry. One that would wait longer is refused and sent again.
+/// The maximum time that backpressure delays a write. A write that would wait longer is refused and sent again.
 pub const THROTTLE_DELAY_MAX: Duration = Duration::from_secs(1);
 /// The delay before resending an entry that a leader refused because of backpressure.
 pub const BUSY_RETRY: Duration = Duration::from_millis(200);
 /// The delay before retrying a seal that failed on a full disk.
 pub const SEAL_RETRY: Duration = Duration::from_secs(5);
-/// The age, in shard time, at which even a small head is sealed.
+/// The age at which a shard's in-memory records are written to a segment even if there are few, measured by the shard's replicated clock.
 pub const HEAD_AGE_MAX: Duration = Duration::from_secs(2 * 3600);
 /// The target raw size of a sealed block.
 pub const BLOCK_RAW_BYTES: usize = 4 * MIB;
-/// The maximum raw size of one frame in a block.
+/// The maximum uncompressed size of a frame, a separately compressed piece of a block.
 pub const BLOCK_FRAME_RAW_BYTES_MAX: usize = MIB;
-/// The size of the first read of a sealed block. Its directory, streams and other small parts come first, and most blocks need little else.
+/// The size of the first read of a sealed block. The block's table of contents, streams and other small parts come first, and most queries
+/// need little else.
 pub const BLOCK_FRONT_BYTES: usize = 16 * KIB;
 /// The maximum number of rows per block, which bounds blocks of empty lines.
 pub const BLOCK_ROWS_MAX: usize = 131_072;
-/// The minimum number of lines in a block that must share a template for it to be used.
+/// The minimum number of lines in a block that must share a template (their constant text) for them to be stored as that template plus
+/// variables.
 pub const TEMPLATE_ROWS_MIN: u32 = 4;
 /// The maximum number of templates per block, which follows from the minimum rows per template. Template numbers fit in two bytes.
 pub const TEMPLATES_MAX: usize = BLOCK_ROWS_MAX / TEMPLATE_ROWS_MIN as usize;
-/// The maximum number of variables per template.
+/// The maximum number of variable fields in a log line template.
 pub const TEMPLATE_VARIABLES_MAX: usize = 255;
-/// The maximum number of variable values in a block. Each takes at least one byte of its line, and all rows but the last fit in
+/// The maximum number of template variable values in a block. Each takes at least one byte of its line, and all rows but the last fit in
 /// `BLOCK_RAW_BYTES`.
 pub const BLOCK_VALUES_MAX: usize = BLOCK_RAW_BYTES + TEMPLATE_VARIABLES_MAX;
 /// The maximum number of metadata fields in a block. Ingest adds one field per record to those that the client sent.
@@ -359,7 +369,7 @@ pub const BLOCK_FIELDS_MAX: usize = BLOCK_ROWS_MAX * (METADATA_FIELDS_MAX + 1);
 /// The maximum decompressed size of all columns of a block. The last record may exceed `BLOCK_RAW_BYTES`, and timestamps, lengths and
 /// streams come on top.
 pub const BLOCK_DECOMPRESSED_BYTES_MAX: usize = 64 * MIB;
-/// The maximum raw bytes that a sealer keeps decompressed at once. A larger head is read in several passes.
+/// The maximum bytes kept decompressed at once while in-memory records are written to a segment. More records are read in several passes.
 pub const SEAL_RAW_BYTES_MAX: usize = 64 * MIB;
 /// The raw size of a segment after its first compaction, and the size at which it is no longer compacted.
 ///
@@ -379,7 +389,7 @@ pub const SEGMENTS_PER_SHARD: usize = 125;
 pub const COMPACTION_WINDOW: Duration = Duration::from_secs(24 * 3600);
 /// The minimum number of segments that a shard's retained data spans, by time and by size. This sets the precision of retention.
 pub const RETAINED_SEGMENTS_MIN: u32 = 8;
-/// The number of tick messages between a leader's checks for compaction of an idle shard.
+/// The number of timer messages between a leader's checks for compaction of an idle shard.
 pub const COMPACTION_TICKS: u64 = 5;
 /// The delay after a compaction failed with a disk error.
 pub const COMPACTION_RETRY: Duration = Duration::from_secs(300);
@@ -393,17 +403,18 @@ pub const HEAD_IDLE_BYTES_MIN: u64 = 256 * KIB as u64;
 pub const KEYS_PER_CHUNK: usize = 4_096;
 /// The number of batches per chunk of a head. Readers share chunks instead of copying them.
 pub const BATCHES_PER_CHUNK: usize = 256;
-/// The number of small batches in a head that are joined into one. Otherwise each single-record request would cost a thousand bytes and one
-/// step of every query.
+/// The number of small in-memory batches of a shard that are joined into one. Otherwise each single-record request would cost a thousand
+/// bytes and one step of every query.
 pub const JOINED_BATCHES: usize = 64;
-/// The maximum size of a batch that is joined with its neighbours, in the first and second round. Larger batches would not read faster if
-/// joined.
+/// The maximum encoded size of an in-memory batch that is joined with its neighbours, in the first and second round of joining. Larger
+/// batches would not read faster if joined.
 pub const JOINED_BYTES_MAX: [u64; 2] = [3 * KIB as u64, 24 * KIB as u64];
-/// The maximum raw size of a batch that is joined. A joined batch is then at most 1 MiB, which is read at once.
+/// The maximum uncompressed size of an in-memory batch that is joined with its neighbours. The result is then at most 1 MiB, which is read
+/// at once.
 pub const JOINED_RAW_BYTES_MAX: u64 = 16 * KIB as u64;
-/// The maximum number of sub-batches per entry. There is one for each request that the ingester coalesced.
+/// The maximum number of record batches in one Raft entry. There is one for each request that the ingester coalesced.
 pub const SUB_BATCHES_MAX: usize = 1_024;
-/// How long, in shard time, a stream without new records counts as active once its tenant is at the stream limit.
+/// How long a stream without new records counts as active once its tenant is at the stream limit, measured by the shard's replicated clock.
 pub const STREAM_TTL: Duration = Duration::from_secs(2 * 3600);
 /// The maximum number of tenants with active streams in one shard.
 pub const TENANTS_PER_SHARD_MAX: usize = 1_024;
@@ -426,7 +437,7 @@ pub const MEMORY_BYTES_MIN: u64 = 128 * MIB as u64;
 pub const REQUEST_MEMORY_DIVISOR: u64 = 4;
 /// Queries get 1/N of the memory that is not for ingest requests.
 pub const QUERY_MEMORY_DIVISOR: u64 = 3;
-/// Heads get 1/N of the memory that is not for ingest requests. Compressed, the lines that they may hold take a fifth of that.
+/// Unsealed records get 1/N of the memory that is not for ingest requests. They are kept compressed, which takes about a fifth of that.
 pub const HEAD_MEMORY_DIVISOR: u64 = 4;
 /// Idempotency keys get 1/N of the memory that is not for ingest requests. At 512 MiB, that covers the last million requests.
 pub const KEY_MEMORY_DIVISOR: u64 = 6;
@@ -442,9 +453,9 @@ pub const RETENTION_AGE_BOUNDS: (Duration, Duration) =
 pub const RETENTION_BYTES_MIN: u64 = MIB as u64;
 /// The maximum number of retention rules. Each is matched against every stream that a query reads.
 pub const RETENTION_RULES_MAX: usize = 64;
-/// The number of tick messages between a leader's checks for expired data.
+/// The number of timer messages between a leader's checks for expired data.
 pub const RETENTION_TICKS: u64 = 5;
-/// The delay before retrying to delete an expired file that was leased to a transfer.
+/// The delay before retrying to delete an expired file that another node was still fetching.
 pub const LEASED_RETRY: Duration = Duration::from_secs(30);
 /// The disk usage percentages at which a node warns and at which it refuses ingest. They leave space for a few minutes of sealing,
 /// snapshots and WAL growth.
@@ -477,22 +488,22 @@ pub const TRANSFERS_RUNNING_MAX: usize = 4;
 /// The maximum number of concurrent disk reads for other nodes' transfers, enough for four nodes at full speed. Further requests are
 /// refused and retried after `TRANSFER_RETRY`.
 pub const TRANSFER_READS_MAX: usize = 4 * TRANSFERS_RUNNING_MAX * TRANSFER_CHUNKS_IN_FLIGHT;
-/// How long after its last use a lease protects a snapshot's files.
+/// How long after its last use a lease keeps a snapshot's files from being deleted while another node fetches them.
 pub const TRANSFER_LEASE: Duration = Duration::from_secs(120);
 /// Like `TRANSFER_LEASE`, but after the replica has left the node, which cannot host the shard again until the files are deleted. An active
 /// transfer requests chunks more often than this.
 pub const TRANSFER_LEASE_AFTER_REMOVAL: Duration = Duration::from_secs(20);
-/// The maximum number of leases that a node grants. A fetching node has one per shard.
+/// The maximum number of leases that a node grants to protect snapshot files during transfers. A fetching node has one per shard.
 pub const TRANSFER_LEASES_MAX: usize = 64;
 /// The maximum number of segments in a snapshot that can be transferred, because its manifest is one message.
 pub const TRANSFER_SEGMENTS_MAX: usize = 65_536;
 /// The maximum number of source nodes for one transfer.
 pub const TRANSFER_SOURCES_MAX: usize = 8;
-/// The timeout for a chunk request.
+/// The timeout for requesting one chunk of a file during a snapshot transfer.
 pub const TRANSFER_CHUNK_DEADLINE: Duration = Duration::from_secs(12);
-/// The timeout for a manifest request, for which the source reads and hashes its newest snapshot.
+/// The timeout for requesting a snapshot's list of files, for which the source node reads and hashes its newest snapshot.
 pub const TRANSFER_MANIFEST_DEADLINE: Duration = Duration::from_secs(60);
-/// The delay after every source has failed once, and before retrying a busy source.
+/// The delay in a snapshot transfer after every source node has failed once, and before retrying a busy source.
 pub const TRANSFER_RETRY: Duration = Duration::from_secs(1);
 /// The number of failures per source without completing a file after which a transfer fails. Fetched data stays on disk.
 pub const TRANSFER_ROUNDS_MAX: u32 = 5;
@@ -500,26 +511,26 @@ pub const TRANSFER_ROUNDS_MAX: u32 = 5;
 pub const FETCHED_BYTES_MAX: usize = 32 * MIB;
 /// How long a follower waits for its leader's segment before it encodes its own. A large compaction takes seconds.
 pub const FETCHED_WITHIN: Duration = Duration::from_secs(10);
-/// The interval for polling a leader that is still writing the segment.
+/// The interval at which a follower polls its leader for a segment that the leader is still writing.
 pub const FETCHED_POLL: Duration = Duration::from_millis(50);
-/// The tick interval of a waiting transfer.
+/// The interval at which a waiting snapshot transfer checks its timers.
 pub const TRANSFER_TICK: Duration = Duration::from_millis(250);
 
-// Scrubbing, which finds damage before a reader does.
+// Scrubbing: reading files in the background to find corruption before a query does.
 
 /// A node's scrub rate over all shards. It is small compared with disk throughput, so foreground reads are not delayed.
 pub const SCRUB_BYTES_PER_SECOND: u64 = 16 * MIB as u64;
 /// The size of one scrub read, which bounds how long the shard's directory is locked.
 pub const SCRUB_CHUNK_BYTES: usize = MIB;
-/// The delay before a replica's first scrub round, because a starting node has more urgent reads.
+/// The delay before a replica first checks its files for corruption, because a starting node has more urgent reads.
 pub const SCRUB_FIRST_AFTER: Duration = Duration::from_secs(3);
-/// The pause between a replica's scrub rounds.
+/// The pause between two passes that check a replica's files for corruption.
 pub const SCRUB_PAUSE: Duration = Duration::from_secs(600);
-/// The delay before retrying a failed repair.
+/// The delay before retrying a failed repair of a corrupt file.
 pub const REPAIR_RETRY: Duration = Duration::from_secs(15);
 /// The minimum interval between two checks of a file that reads report as damaged.
 pub const SUSPECT_AGAIN_AFTER: Duration = Duration::from_secs(5);
-/// The maximum number of a shard's files that wait to be checked. The next scrub round finds any others.
+/// The maximum number of a shard's files that are reported as damaged and wait to be checked. The next scrub finds any others.
 pub const SUSPECTS_MAX: usize = 1_024;
 
 // Backups.
@@ -540,7 +551,7 @@ pub const BACKUP_RETRY: Duration = Duration::from_secs(60);
 pub const BACKUP_URL_BYTES_MAX: usize = 4 * KIB;
 /// The maximum number of retries of a request to a bucket.
 pub const BACKUP_STORE_RETRIES: usize = 8;
-/// The maximum total time for those retries.
+/// The maximum total time for retrying a request to a backup bucket.
 pub const BACKUP_STORE_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of shards that a backup reads concurrently. Each has one upload in progress, with a part of it in memory.
 pub const BACKUP_SHARDS_AT_ONCE: usize = 2;
@@ -558,16 +569,16 @@ pub const BACKUP_SEALS_MAX: usize = 16;
 pub const BACKUP_SEAL_DEADLINE: Duration = Duration::from_secs(120);
 /// The number of attempts to back up a shard whose leader changes or does not respond.
 pub const BACKUP_SHARD_ATTEMPTS: u32 = 30;
-/// The delay between those attempts.
+/// The delay between attempts to back up a shard.
 pub const BACKUP_SHARD_RETRY: Duration = Duration::from_secs(1);
-/// The number of attempts if a segment is damaged or missing and has no other replica. A retry helps if the node restarted and lost its
-/// leases.
+/// The number of attempts to back up a shard if a segment is damaged or missing and has no other replica. A retry helps if the node
+/// restarted and lost the leases that protected its files.
 pub const BACKUP_DAMAGED_ATTEMPTS: u32 = 3;
 /// The timeout for a backup. The next backup reuses the objects already uploaded.
 pub const BACKUP_RUN_MAX: Duration = Duration::from_secs(3 * 86_400);
 /// The maximum age at which a backup reuses an object that no manifest references.
 pub const BACKUP_REUSE_AGE: Duration = Duration::from_secs(3 * 86_400);
-/// The minimum age at which unreferenced objects and retired manifests are deleted.
+/// The minimum age at which unreferenced objects and the manifests of expired backups are deleted from a backup store.
 pub const BACKUP_SAFETY: Duration = Duration::from_secs(7 * 86_400);
 /// The maximum size of a backup manifest, enough for a million segments.
 pub const BACKUP_MANIFEST_BYTES_MAX: usize = 256 * MIB;
@@ -578,11 +589,11 @@ pub const RESTORE_REQUEST_RAW_BYTES: usize = 2 * MIB;
 pub const RESTORE_SHARDS_AT_ONCE: usize = 2;
 /// The maximum number of tenants or tokens per restore request. Each is one metadata command, and the client must not time out.
 pub const RESTORE_ACCESS_BATCH: usize = 32;
-/// The maximum body size of such a request. JSON may escape each byte of a grant as six.
+/// The maximum body size of a request that restores tokens or tenant limits. JSON may escape each byte of a token's permissions as six.
 pub const RESTORE_ACCESS_BYTES_MAX: usize = RESTORE_ACCESS_BATCH * 8 * TOKEN_GRANT_BYTES_MAX;
 /// How long to wait for a node's metadata replica to apply all committed entries: several heartbeats.
 pub const ACCESS_APPLIED_WITHIN: Duration = Duration::from_secs(5);
-/// The polling interval during that wait.
+/// The polling interval while waiting for a node's metadata replica to apply all committed entries.
 pub const ACCESS_APPLIED_POLL: Duration = Duration::from_millis(50);
 /// The interval at which a restore saves its progress.
 pub const RESTORE_PROGRESS_INTERVAL: Duration = Duration::from_secs(2);

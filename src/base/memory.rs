@@ -10,13 +10,13 @@ use crate::limits::{
 /// written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryPlan {
-    /// Ingest requests in their received, decompressed and encoded forms, until a majority has stored them.
+    /// The memory for ingest requests in their received, decompressed and encoded forms, until a majority has stored them.
     pub requests: u64,
-    /// Queries and their outgoing responses.
+    /// The memory for queries and their outgoing responses.
     pub queries: u64,
-    /// Unsealed records.
+    /// The memory for records that are not yet written to a segment.
     pub heads: u64,
-    /// Idempotency keys.
+    /// The memory for idempotency keys.
     pub keys: u64,
 }
 

@@ -1,5 +1,5 @@
-//! Mutants: deliberately planted bugs that measure how good the simulation is. Each violates one guarantee in one place, and an oracle must
-//! detect it.
+//! Mutants: deliberately injected bugs that measure how good the simulation tests are. Each violates one guarantee in one place, and one of
+//! the simulation's checks must detect it.
 //!
 //! They are compiled only with debug assertions. Code calls `mutant!(Name)` to check whether that bug is active, and in a release build
 //! this is the constant `false`. The bugs are in Millpond's code around raft-rs, never inside it. No nearby assertion may fail first,
@@ -10,7 +10,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// A bug that can be planted.
+/// A bug that can be injected deliberately, to check that tests detect it.
 ///
 /// Each variant documents the bug, its consequence, and the conditions that trigger it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub enum Mutant {
     /// does not have, and a leader counts itself too early. Triggered when a node stops for any reason with a second write queued behind
     /// the first.
     PersistedOutOfOrder,
-    /// A replica uses the highest write number completed by any of its incarnations. Numbers restart with each incarnation, so after the
+    /// A replica uses the highest WAL write number completed by any earlier run of its actor. Numbers restart with each run, so after the
     /// first, each completion is applied to all writes issued so far. Triggered like `PersistedOutOfOrder`, after a replica actor restarts
     /// within a running process.
     StaleIncarnation,
@@ -156,14 +156,14 @@ pub enum Mutant {
     ExtractedOverStored,
     /// A line filter checks only its first alternative. Triggered by a line that matches another alternative.
     FirstAlternativeAlone,
-    /// A series' counts from two shards are not added. Triggered when a stream or a sum has records in both.
+    /// A metric query does not add up a series' counts from two shards. Triggered when a stream or a sum has records in both.
     CountsNotAdded,
     /// A range window includes its start time. Triggered by a record whose age equals the window's length.
     WindowHoldsItsStart,
     /// The labels listed in `group_left` and `group_right` are not copied. Triggered when the "one" side has them.
     GroupLabelsNotTaken,
-    /// A scan stops once it has skipped a record because of the limit, as if records never arrived out of order. Triggered by out-of-order
-    /// records.
+    /// A log query's scan stops once it has skipped a record because of the result limit, as if records never arrived out of order.
+    /// Triggered by out-of-order records.
     LateRecordsPassedOver,
     /// For a search string that spans several variables of a line, only one part is checked. Triggered when a templated line matches that
     /// part but not the others.
@@ -174,19 +174,20 @@ pub enum Mutant {
     /// A search string that contains a quote is not searched for inside quoted parts of a line. Triggered when a match starts or ends in
     /// one.
     QuotesNotEntered,
-    /// A block is searched for an id with one more character than the query has. Triggered by a query for part of an id.
+    /// A block is searched for an id, such as a trace id, with one more character than the query has. Triggered by a query for part of an
+    /// id.
     LetterBeyondId,
-    /// A stream's rows are classified with the results cached for the previous stream. Triggered by a block with several streams and with
-    /// fields that a filter or a series uses.
+    /// A scan reuses the filter results and series that it cached for the previous stream's rows. Triggered by a block with several streams
+    /// and with fields that a filter or a series uses.
     StreamBeforeRemembered,
-    /// When a variable's values are searched, each rare value is confused with the next one. Triggered when a variable has many values and
-    /// only some are common.
+    /// When the values of a line template's variable are searched, each infrequent value is attributed to the wrong row. Triggered when a
+    /// variable has many values and only some are common.
     RareValueOfNextRow,
     /// A regex that matches a template's variable placeholder is assumed to match every value. Triggered by a line whose value does not
     /// match.
     VariableTakenForConstant,
-    /// Records are counted in the same windows as earlier records until the next point, even if a new window starts before that point.
-    /// Triggered when a series has records on both sides of that start.
+    /// A metric query counts records in the same range windows as earlier records until the next evaluation time, even if a new window
+    /// starts before then. Triggered when a series has records on both sides of that start.
     WindowBeginsUnnoticed,
 }
 
@@ -314,7 +315,8 @@ pub const NAMES: &[&str] = &[
     "window-begins-unnoticed",
 ];
 
-/// The subset of [`NAMES`] that affects query evaluation. The naive evaluator can also detect these, without a cluster.
+/// The subset of [`NAMES`] that affects query evaluation. Comparing results with the naive reference evaluator also detects these, without
+/// a cluster.
 pub const QUERY_MUTANTS: &[&str] = NAMES.split_at(ExtractedOverStored as usize).1;
 
 /// The subset of [`QUERY_MUTANTS`] that only the naive evaluator detects, because they need many similar lines in a sealed block or queries

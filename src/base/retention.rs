@@ -25,17 +25,17 @@ pub struct RetentionPolicy {
 /// A retention age for the streams that match a selector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RetentionRule {
-    /// `None` applies to all tenants.
+    /// The tenant that the rule applies to, or `None` for all tenants.
     pub tenant: Option<String>,
     pub matchers: Vec<Matcher>,
-    /// Older records are hidden.
+    /// Matching records older than this are hidden from queries.
     pub age: Duration,
 }
 
 /// A filter for records that are still stored but hidden from queries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HiddenRecords {
-    /// `None` applies to all tenants.
+    /// The tenant whose records are hidden, or `None` for all tenants.
     pub tenant: Option<String>,
     pub matchers: Vec<Matcher>,
     /// Records with an earlier timestamp are hidden.
@@ -65,7 +65,7 @@ impl RetentionPolicy {
     /// Segments are dropped oldest first while they are expired or the shard exceeds its size limit. The size limit never drops the newest
     /// segment. A segment that is kept also keeps all later ones, whatever their age.
     ///
-    /// `segments` are the remaining segments in offset order. `time` is shard time in milliseconds since the Unix epoch.
+    /// `segments` are the remaining segments in offset order. `time` is the shard's replicated clock, in milliseconds since the Unix epoch.
     pub fn first_to_keep<'s>(
         &self,
         segments: impl Iterator<Item = &'s SegmentMeta> + Clone,
@@ -94,7 +94,7 @@ impl RetentionPolicy {
         self.age.map(|age| before(now, age))
     }
 
-    /// Returns the filters that the rules imply at `now`, in nanoseconds since the Unix epoch.
+    /// Returns filters for the records that the retention rules hide from queries at `now`, given in nanoseconds since the Unix epoch.
     pub fn hidden(&self, now: i64) -> Vec<HiddenRecords> {
         let hidden = |RetentionRule { tenant, matchers, age }: &RetentionRule| HiddenRecords {
             tenant: tenant.clone(),

@@ -12,15 +12,15 @@ use crate::label::Labels;
 use crate::limits::{BATCH_RAW_BYTES_MAX, BATCH_ROWS_MAX, SHARDS_MAX};
 use crate::record::{Record, StreamRecords};
 
-/// The overhead of a row in addition to its text: timestamp, stream and length.
+/// The bytes counted per record in addition to its text when a request is split into parts: timestamp, stream and length.
 const ROW_BYTES: usize = 16;
-/// The overhead of a metadata field or label in addition to its text.
+/// The bytes counted per metadata field or label in addition to its text when a request is split into parts.
 const FIELD_BYTES: usize = 8;
 
 /// The way that records are assigned to shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RoutingStrategy {
-    /// By a hash of the tenant and labels. A stream stays in one shard and keeps its order across requests.
+    /// A hash of the tenant and labels selects the shard. A stream stays in one shard and keeps its order across requests.
     #[default]
     Hash,
     /// A request's parts go to consecutive shards, starting at one derived from its key.
@@ -32,41 +32,41 @@ pub enum RoutingStrategy {
 /// The idempotency key of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestKey {
-    /// The key that shards remember.
+    /// The hashed idempotency key, which shards remember to detect retries.
     pub key: IdempotencyKey,
     /// The xxh3-64 of the decompressed body. A request with a known key but a different body is refused.
     pub body_hash: u64,
-    /// Whether the key was derived from the body, so that any identical body counts as a retry.
+    /// Whether the idempotency key was derived from the body, so that any identical body counts as a retry.
     pub is_from_body: bool,
 }
 
-/// The inputs from which a request's key is derived.
+/// The inputs from which a request's idempotency key is derived.
 #[derive(Clone, Copy, Debug)]
 pub struct KeySource<'a> {
     pub tenant: &'a str,
-    /// The key sent by the client.
+    /// The idempotency key that the client sent, if any.
     pub idempotency_key: Option<&'a str>,
     /// The body after decompression.
     pub body: &'a [u8],
     /// Whether an identical body counts as a retry. True if every record has its own timestamp and the sender has not disabled this.
     pub equal_is_retry: bool,
-    /// The value of `DecodedRequest::decisions_hash`.
+    /// A hash of the choices that the decoder made for this body, from `DecodedRequest::decisions_hash`.
     pub decisions: u64,
-    /// Distinguishes identical chunks of one upload. 0 for a whole request.
+    /// The position of this chunk within its upload, which distinguishes identical chunks. 0 for a whole request.
     pub position: u64,
-    /// The value of `DecodeOptions::hash`.
+    /// A hash of the options that the request was decoded with, from `DecodeOptions::hash`.
     pub preset: Option<u64>,
     /// Random bits, used if retries of the request cannot be recognized.
     pub random: u64,
 }
 
 impl RequestKey {
-    /// Derives the key of a record that has its own id.
+    /// Derives the idempotency key of a record that has its own id.
     pub fn for_record(tenant: &str, key: &str) -> IdempotencyKey {
         IdempotencyKey(xxh3_128(&[tenant.as_bytes(), &[0xff, b'r'], key.as_bytes()].concat()))
     }
 
-    /// Derives the key of one stream, for a request whose streams are stored independently.
+    /// Derives the idempotency key of one stream, for a request whose streams are stored independently.
     pub fn for_stream(&self, labels: &Labels) -> IdempotencyKey {
         let mut hash = Xxh3::new();
         hash.update(&self.key.0.to_le_bytes());
@@ -77,7 +77,8 @@ impl RequestKey {
         IdempotencyKey(hash.digest128())
     }
 
-    /// Derives the key for a part whose predecessor was refused. A shard accepts the parts of one key only in order.
+    /// Derives a separate idempotency key for a request part whose predecessor was refused. A shard accepts the parts of one key only in
+    /// order.
     pub fn for_detached_part(key: IdempotencyKey, part: u32) -> IdempotencyKey {
         IdempotencyKey(xxh3_128(&[&key.0.to_le_bytes()[..], &part.to_le_bytes()].concat()))
     }
@@ -110,7 +111,7 @@ impl RequestKey {
     }
 }
 
-/// The records of a request that form one sub-batch of one shard.
+/// A batch of one request's records for one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestPart {
     pub shard: ShardId,
@@ -119,7 +120,7 @@ pub struct RequestPart {
     pub streams: Vec<StreamRecords>,
 }
 
-/// Returns a stream's shard under [`Strategy::Hash`]. Each shard owns a contiguous range of hashes, so that it can be split.
+/// Returns a stream's shard under [`RoutingStrategy::Hash`]. Each shard owns a contiguous range of hashes, so that it can be split.
 ///
 /// Panics if `shards` is zero or above `SHARDS_MAX`.
 pub fn shard_of(tenant: &str, labels: &Labels, shards: u32) -> ShardId {
@@ -175,7 +176,7 @@ pub fn split(
 /// Returns whether this or an earlier release might split a request into several parts for one shard. The split points then depend on the
 /// length of each `detected_level`, which differs between releases.
 pub fn may_be_split(streams: &[StreamRecords], bytes_max: usize) -> bool {
-    /// The difference in length between `critical` and `info`.
+    /// The difference in length between the log level names `critical` and `info`.
     const LEVEL_DIFFERENCE: usize = 4;
     let of_stream = |StreamRecords { labels, records }: &StreamRecords| {
         let of_records: usize = records.iter().map(|record| cost(record) + LEVEL_DIFFERENCE).sum();
@@ -184,7 +185,7 @@ pub fn may_be_split(streams: &[StreamRecords], bytes_max: usize) -> bool {
     streams.iter().map(of_stream).sum::<usize>() > bytes_max
 }
 
-/// Assigns each part a shard that depends only on the key and the part's number.
+/// Assigns each part of a request to a shard, based only on the idempotency key and the part's number.
 fn distribute(
     parts: Vec<Vec<StreamRecords>>,
     key: IdempotencyKey,
@@ -208,7 +209,7 @@ fn distribute(
     dealt
 }
 
-/// Packs a sequence of records into parts, filling each in turn.
+/// Groups a request's records into batches (parts) of limited size, filling each before starting the next.
 struct PartBuilder {
     bytes_max: usize,
     full: Vec<Vec<StreamRecords>>,

@@ -37,7 +37,7 @@ const SIZE_UNITS: [(&str, u64); 10] = [
     ("GiB", 1 << 30),
     ("TiB", 1 << 40),
 ];
-/// Further fractional digits are ignored.
+/// The number of fractional digits that are read from a duration. Further digits are ignored.
 const FRACTION_DIGITS_MAX: usize = 15;
 
 /// Parses a sum of decimal numbers with units, such as `250ms`, `1.5s` or `1h30m`. Each term is rounded down to whole nanoseconds.

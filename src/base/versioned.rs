@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 #[derive(Debug, thiserror::Error)]
 pub enum VersionedError {
     /// The version byte is wrong or missing.
-    #[error("expected version {expected}, found {found:?}")]
+    #[error("cannot decode a message or stored value: expected format version {expected}, found {found:?}")]
     Version {
         /// `None` if the input is empty.
         found: Option<u8>,

@@ -66,7 +66,7 @@ pub(super) fn remove_if_exists(disk: &dyn Disk, path: &str) -> io::Result<()> {
     }
 }
 
-/// Removes a file if it exists and is not leased.
+/// Removes a file if it exists, unless a lease protects it for a transfer to another node.
 pub(super) fn remove_unless_leased(disk: &dyn Disk, path: &str) -> io::Result<()> {
     match remove_if_exists(disk, path) {
         Err(error) if error.kind() == io::ErrorKind::ResourceBusy => Ok(()),
@@ -82,7 +82,7 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     }
     /// Fills `into` from `offset`. Fails with `UnexpectedEof` if the file is too short.
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()>;
-    /// Writes the parts contiguously, starting at `offset`.
+    /// Writes the byte slices contiguously, starting at `offset`.
     fn write_at(&self, offset: u64, parts: &[&[u8]]) -> io::Result<()>;
     /// Makes all writes and the length durable (fdatasync).
     fn sync(&self) -> io::Result<()>;

@@ -84,7 +84,7 @@ pub enum StorageError {
     Options {
         name: &'static str,
         value: u64,
-        /// The constraint that was violated.
+        /// The constraint that the option's value violates.
         why: &'static str,
     },
     /// An earlier write or sync failed, so the state on disk is unknown.

@@ -1,7 +1,7 @@
-//! Quarantines the contents of a data directory, so that the node can start with an empty one. Nothing is deleted, so an operator can
-//! inspect it later.
+//! Quarantines the contents of a data directory: moves them into a subdirectory, so that the node can start with an empty one. Nothing is
+//! deleted, so an operator can inspect it later.
 //!
-//! This is crash-safe: the registry is moved last, and until then it records that the quarantine must be completed.
+//! This is crash-safe: `meta.redb` is moved last, and until then it records that the quarantine must be completed.
 
 use std::io;
 

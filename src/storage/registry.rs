@@ -1,13 +1,13 @@
 //! A node's local metadata, `meta.redb`: its identity and the list of replicas that have started on it.
 //!
-//! The single table, `blobs`, maps names to bytes that only the caller interprets. It contains `identity` and `local_replicas`, both empty on an
-//! uninitialized node. Each value is prefixed with the little-endian u64 xxh3-64 of the table name, key and value, which is verified on
-//! every read. Both keys exist from the first commit, so a missing key means corruption. redb reports a corrupt key as not found, and a
-//! node that treated this as uninitialized would forget its identity or its replicas and could vote twice.
+//! The single table, `blobs`, maps names to bytes that only the caller interprets. It contains `identity` and `roster` (the local
+//! replicas), both empty on an uninitialized node. Each value is prefixed with the little-endian u64 xxh3-64 of the table name, key and
+//! value, which is verified on every read. Both keys exist from the first commit, so a missing key means corruption. redb reports a corrupt
+//! key as not found, and a node that treated this as uninitialized would forget its identity or its replicas and could vote twice.
 //!
-//! Two keys are optional, and older builds ignore them. `generations` holds the generations that detect a stale copy of the data directory.
-//! `quarantine_reason` holds the reason to quarantine the directory at the next start. If a corrupt `generations` key reads as absent, the node is treated as
-//! a stale copy, which costs a transfer but violates no guarantee.
+//! Two keys are optional, and older builds ignore them. `ages` holds the generation counters that detect a stale copy of the data
+//! directory. `aside` holds the reason to quarantine the directory at the next start. If a corrupt `ages` key reads as absent, the node is
+//! treated as a stale copy, which costs a transfer but violates no guarantee.
 //!
 //! The file is created under a temporary name and then renamed. Every commit is durable and uses redb's quick repair. redb keeps the last
 //! two commits and selects one with a single bit, so each value is committed twice to make both agree.
@@ -99,12 +99,13 @@ impl Registry {
         self.set(LOCAL_REPLICAS, local_replicas)
     }
 
-    /// Returns the stored data directory generations, or `None` if no build that tracks them has run.
+    /// Returns the stored generation counters, which detect a stale copy of the data directory, or `None` if no build that tracks them has
+    /// run.
     pub fn generations(&mut self) -> Result<Option<Bytes>, SnapshotError> {
         self.read(GENERATIONS)
     }
 
-    /// Durably stores the data directory generations.
+    /// Durably stores the generation counters that detect a stale copy of the data directory.
     pub fn set_generations(&mut self, generations: &[u8]) -> Result<(), SnapshotError> {
         self.set(GENERATIONS, generations)
     }
@@ -114,7 +115,7 @@ impl Registry {
         self.read(QUARANTINE)
     }
 
-    /// Durably marks the data directory for quarantine.
+    /// Durably marks the data directory, so that its contents are moved aside at the next start.
     pub fn mark_for_quarantine(&mut self, why: &str) -> Result<(), SnapshotError> {
         self.set(QUARANTINE, why.as_bytes())
     }
@@ -256,7 +257,7 @@ mod tests {
         assert!(matches!(open(&disk), Err(SnapshotError::Damaged { .. })));
     }
 
-    /// More than redb needs for one identity. Only a damaged file makes it allocate more.
+    /// The size of the test disk: more than redb needs for one identity. Only a damaged file makes it allocate more.
     const FILE_BYTES_MAX: u64 = 8 << 20;
 
     /// Returns the file of an initialized node, either closed cleanly or as a killed process leaves it.

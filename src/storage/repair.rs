@@ -123,7 +123,7 @@ fn open_if_equivalent(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Re
     }
 }
 
-/// An incremental scrub of one segment.
+/// An incremental check of one segment file against its expected hash.
 pub struct SegmentScrub {
     shard: ShardId,
     segment: Segment,
@@ -141,7 +141,7 @@ impl fmt::Debug for SegmentScrub {
 #[derive(Debug)]
 pub enum ScrubStep {
     More(SegmentScrub),
-    /// The file matches its manifest.
+    /// The segment file has the expected length and hash.
     Intact,
     Damaged(Damage),
 }
@@ -193,13 +193,13 @@ impl SegmentScrub {
 /// The result of checking a segment, which determines the repair.
 #[derive(Debug)]
 pub enum SegmentHealth {
-    /// The newest local snapshot does not reference it. No repair is needed.
+    /// The newest local snapshot does not reference the segment. No repair is needed.
     Unreferenced,
-    /// It matches the newest snapshot. No repair is needed.
+    /// The segment matches the newest snapshot. No repair is needed.
     Intact(Segment),
-    /// It is intact and has the right records, but in a different encoding. [`update_snapshot_entry`] must rewrite the snapshot.
+    /// The segment is intact and has the right records, but in a different encoding. [`update_snapshot_entry`] must rewrite the snapshot.
     Reencoded(Segment),
-    /// It is damaged or missing and must be fetched from another replica.
+    /// The segment is damaged or missing and must be fetched from another replica.
     Damaged(SegmentMeta, Damage),
 }
 
@@ -233,7 +233,7 @@ pub fn replacement_name(name: &str) -> String {
     format!("{name}{REPAIR_SUFFIX}")
 }
 
-/// Deletes replacement files left by an earlier incarnation.
+/// Deletes partly fetched repair files left by an earlier run of the replica.
 pub fn remove_replacements(disk: &dyn Disk, shard: ShardId) -> Result<(), SnapshotError> {
     let (dir, end) = (shard_dir(shard), format!("{REPAIR_SUFFIX}{PART_SUFFIX}"));
     for name in disk.list(&dir).map_err(failed("list", &dir))?.iter().filter(|name| name.ends_with(&end)) {
@@ -243,12 +243,12 @@ pub fn remove_replacements(disk: &dyn Disk, shard: ShardId) -> Result<(), Snapsh
     Ok(())
 }
 
-/// The result of installing a replacement.
+/// The result of replacing a damaged file with one fetched from another replica.
 #[derive(Debug)]
 pub enum RepairOutcome<T> {
     /// The replacement is installed and durable.
     Done(T),
-    /// The replacement does not match or is no longer needed. It was deleted and nothing else changed.
+    /// The fetched file failed verification or is no longer needed. It was deleted and nothing else changed.
     Rejected(String),
 }
 
@@ -318,14 +318,14 @@ pub fn update_snapshot_entry(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta
     Ok(())
 }
 
-/// The files that one scrub round checks.
+/// The files that one background corruption check of a replica reads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScrubTargets {
     /// A damaged snapshot that is newer than every intact one, if any.
     pub damaged: Option<(Index, Damage)>,
     /// The size of the newest intact snapshot, which has already been read.
     pub bytes: u64,
-    /// The segments that it references, in offset order.
+    /// The segments that the newest intact snapshot references, in offset order.
     pub segments: Vec<SegmentMeta>,
 }
 

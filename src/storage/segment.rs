@@ -120,7 +120,7 @@ impl SegmentError {
 pub struct LostRange {
     pub first: Offset,
     pub last: Offset,
-    /// Nanoseconds since the Unix epoch.
+    /// The earliest timestamp of the affected records, in nanoseconds since the Unix epoch.
     pub earliest: i64,
     pub latest: i64,
 }

@@ -40,14 +40,14 @@ use super::segment::shard_dir;
 
 const VALUES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("values");
 const VERSION: u8 = 2;
-/// The format without the trailing first offset.
+/// The older snapshot format, whose header lacks the first retained offset.
 const VERSION_1: u8 = 1;
 const HEADER_BYTES_V1: usize = 57;
 const HEADER_BYTES: usize = HEADER_BYTES_V1 + 8;
 const SEGMENT_BYTES: usize = 80;
 const SUM_BYTES: usize = 8;
 
-/// An error from a redb file: a snapshot or the registry.
+/// An error from a redb file: a snapshot or the node's `meta.redb`.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// A disk operation failed.
@@ -104,7 +104,7 @@ fn is_full(error: &redb::Error) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredShard {
     pub snapshot: ShardSnapshot,
-    /// The group's configuration, as encoded by the caller.
+    /// The Raft group's encoded membership.
     pub conf: Bytes,
 }
 
@@ -113,9 +113,9 @@ pub struct StoredShard {
 pub struct StoredMetadata {
     /// The last Raft entry in the snapshot.
     pub position: Position,
-    /// The group's configuration, as encoded by the caller.
+    /// The Raft group's encoded membership.
     pub conf: Bytes,
-    /// The state, as encoded by the caller.
+    /// The encoded cluster metadata.
     pub state: Bytes,
 }
 
@@ -206,7 +206,8 @@ pub fn latest_metadata(disk: &dyn Disk) -> Result<LatestSnapshot<StoredMetadata>
     find_latest(disk, ShardId::METADATA, |index| read_metadata(disk, index))
 }
 
-/// Deletes a group's unfinished snapshots and those older than the registered one. Leased files are left for a later call.
+/// Deletes a group's unfinished snapshots and those older than index `registered`. Files that another node is fetching are left for a later
+/// call.
 pub fn remove_older(disk: &dyn Disk, shard: ShardId, registered: Index) -> Result<(), SnapshotError> {
     let dir = shard_dir(shard);
     for name in disk.list(&dir).map_err(failed("list", &dir))? {

@@ -30,14 +30,14 @@ pub const PART_SUFFIX: &str = ".part";
 
 const READ_BYTES: usize = 1 << 20;
 
-/// A source's description of its newest snapshot.
+/// The position and files of the newest snapshot on the node that serves a transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotDescription {
     /// The last Raft entry in the snapshot.
     pub position: Position,
     /// The length and hash of the snapshot file.
     pub file: FileChecksum,
-    /// The referenced segments, in offset order.
+    /// The segments that the snapshot references, in offset order.
     pub segments: Vec<SegmentMeta>,
 }
 
@@ -65,7 +65,7 @@ pub struct ReceivedSnapshot {
     pub position: Position,
     /// The segments that the received snapshot references.
     pub segments: Vec<SegmentMeta>,
-    /// The files that still have the `.part` suffix. The others already have their final names.
+    /// The received files that still have the temporary `.part` suffix. The others already have their final names.
     pub part_files: BTreeSet<String>,
     /// Local segments that are kept instead of the source's segments with the same names.
     pub kept_segments: Vec<SegmentMeta>,
@@ -76,11 +76,11 @@ pub struct ReceivedSnapshot {
 pub struct InstalledSnapshot {
     /// The last Raft entry in the snapshot.
     pub position: Position,
-    /// The group's configuration at that entry, as encoded by the snapshot's writer.
+    /// The Raft group's encoded membership as of the snapshot.
     pub conf: Bytes,
 }
 
-/// The result of [`install`].
+/// The result of installing a received snapshot with [`install`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InstallOutcome {
     /// The snapshot is installed and durable.

@@ -12,7 +12,7 @@ use super::snapshot::{self, SnapshotError};
 
 const SHARD: ShardId = ShardId(3);
 
-/// A randomly generated step.
+/// A randomly generated test action: a seal or a crash.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     /// Seals `records` records, with a power loss after `power` disk operations.

@@ -35,10 +35,10 @@ pub enum AccessError {
     InvalidTenantName,
     #[error("X-Scope-OrgID names {tenants} tenants, but a query can cover at most {}", limits::TENANTS_PER_QUERY_MAX)]
     TooManyTenants { tenants: usize },
-    /// The response would describe streams outside the selector.
+    /// The response would reveal streams outside the stream selector that the caller is limited to.
     #[error("`{name}` is limited to some streams; this request needs access to all streams")]
     LimitedToSomeStreams { name: String },
-    /// The operation affects the whole cluster.
+    /// The caller is limited to some tenants or streams, but the operation affects the whole cluster.
     #[error(
         "`{name}` is limited to some tenants or streams, and this request affects the whole cluster: use a credential without tenants \
          and without a selector"

@@ -1,6 +1,6 @@
 //! Access control: roles, grants, and their effect on requests.
 //!
-//! An [`Principal`] is the result of authenticating a token, certificate or JWT. It determines the caller's roles, tenants and visible
+//! A [`Principal`] is the result of authenticating a token, certificate or JWT. It determines the caller's roles, tenants and visible
 //! streams. This module knows nothing about HTTP requests or routes, and `cluster` stores the tokens.
 
 mod authorize;

@@ -16,13 +16,13 @@ const SECOND: i128 = 1_000_000_000;
 /// An ingest rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RateLimit {
-    /// Bytes per second. Greater than zero.
+    /// The sustained rate in bytes per second. Greater than zero.
     pub bytes: u64,
     /// The maximum burst in bytes.
     pub burst: u64,
 }
 
-/// The total bytes that another node has admitted in its current incarnation, and when that was reported.
+/// The total bytes that another node has admitted for a tenant since its process started, and when that was reported.
 #[derive(Clone, Copy, Debug)]
 struct PeerUsage {
     boot: BootId,
@@ -33,7 +33,7 @@ struct PeerUsage {
 /// One node's token bucket for a tenant. Times are relative to any fixed origin.
 #[derive(Clone, Debug)]
 pub struct TenantRateLimiter {
-    /// The available bytes. Negative if other nodes admitted more than this node knew of.
+    /// The bytes left in the token bucket. Negative if other nodes admitted more than this node knew of.
     left: i128,
     at: Duration,
     spent: u64,
@@ -99,13 +99,13 @@ impl TenantRateLimiter {
         self.spent
     }
 
-    /// Returns the last known incarnation and admitted bytes of every other node.
+    /// Returns each other node's last known boot id and the bytes that it has admitted for this tenant since that boot.
     pub fn peer_usage(&self) -> impl Iterator<Item = (NodeId, BootId, u64)> {
         self.others.iter().map(|(node, received)| (*node, received.boot, received.spent))
     }
 
-    /// Records the total bytes that another node has admitted in its incarnation, as reported by that node or relayed by a third. `is_new`
-    /// means that this is the first report about that incarnation, so it is unknown when the bytes were admitted.
+    /// Records the total bytes that another node has admitted since its process started, as reported by that node or relayed by a third.
+    /// `is_new` means that this is the first report about that process, so it is unknown when the bytes were admitted.
     pub fn record_peer_usage(
         &mut self,
         now: Duration,

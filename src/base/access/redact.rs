@@ -8,8 +8,8 @@ pub const TOKEN_PREFIX: &str = "mpt_";
 pub const REDACTED: &str = "(hidden)";
 /// `{"` in Base64: the start of the header of a JWT.
 const JWT_PREFIX: &str = "eyJ";
-/// With fewer hex digits after the prefix, the text counts as a name. The minimum is low because an error may quote only the start of a
-/// token.
+/// The minimum number of hex digits after `mpt_` for text to be redacted as a token. The minimum is low because an error may quote only the
+/// start of a token.
 const TOKEN_DIGITS_MIN: usize = 8;
 
 /// Returns the byte range of the first token in the text.

@@ -21,7 +21,7 @@ impl fmt::Debug for TokenHash {
 /// An issued access token, without its secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
-    /// Unique within the cluster.
+    /// The token's name, unique within the cluster.
     pub name: String,
     pub grant: Grant,
     /// The creation time, in nanoseconds since the Unix epoch.

@@ -24,11 +24,12 @@ pub const RETRY_AFTER: Duration = Duration::from_secs(1);
 pub const CONNECTIONS_MAX: usize = 4_096;
 /// 1/N of the connection slots are reserved for operators: health checks, metrics and commands.
 pub const OPERATORS_SHARE: usize = 8;
-/// The maximum number of reserved slots. A few dozen are enough for probes and people.
+/// The maximum number of HTTP connection slots reserved for health checks, metrics and admin commands. A few dozen are enough for probes
+/// and people.
 pub const OPERATORS_MAX: usize = 64;
-/// The maximum number of connections waiting for a reserved slot. Further ones wait in the listen queue.
+/// The maximum number of connections waiting for a connection slot reserved for operators. Further ones wait in the listen queue.
 pub const CONNECTIONS_WAITING_MAX: usize = 256;
-/// How long a connection waits for a reserved slot. Requests on those slots finish within a few milliseconds.
+/// How long a connection waits for a connection slot reserved for operators. Requests on those slots finish within a few milliseconds.
 pub const SLOT_WAIT: Duration = Duration::from_millis(20);
 /// How long a connection waits for the slot of an idle client that is being disconnected. Closing is immediate, but a busy node may take a
 /// while to start it.
@@ -60,7 +61,7 @@ pub const STREAMS_PER_CONNECTION_MAX: u32 = 128;
 pub const CERTIFICATES_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long before a certificate expires the node starts to warn.
 pub const CERTIFICATE_WARNING: Duration = Duration::from_secs(30 * 86_400);
-/// The interval between those warnings.
+/// The interval between warnings that a certificate is about to expire.
 pub const CERTIFICATE_WARNING_EVERY: Duration = Duration::from_secs(86_400);
 /// The delay before responding to a failed login.
 pub const LOGIN_FAILED_WAIT: Duration = Duration::from_millis(500);
@@ -70,23 +71,24 @@ pub const LOGINS_WAITING_MAX: usize = 256;
 pub const AUDIT_EVERY: Duration = Duration::from_secs(1);
 /// The maximum number of unsent audit events.
 pub const AUDIT_WAITING_MAX: usize = 4_096;
-/// The maximum size of a method, or of a name in a path, that the audit log keeps. Credentials are longer.
+/// The maximum size of an HTTP method, or of a name in a URL path, that the audit log keeps. Credentials are longer, so they are not
+/// logged.
 pub const AUDIT_NAME_BYTES_MAX: usize = 24;
 /// The maximum number of characters of a path in an audit record.
 pub const AUDIT_PATH_MAX: usize = 512;
 /// The timeout for fetching another node's actor tree.
 pub const TREE_DEADLINE: Duration = Duration::from_secs(2);
-/// The maximum number of token issuers.
+/// The maximum number of configured JWT issuers.
 pub const ISSUERS_MAX: usize = 16;
-/// The number of verified signed tokens that are cached.
+/// The number of verified JWTs that are cached.
 pub const SIGNED_TOKENS_CACHED: usize = 1_024;
-/// The interval at which the issuers' keys are reloaded.
+/// The interval at which the JWT issuers' signing keys are reloaded.
 pub const ISSUER_RELOAD_EVERY: Duration = Duration::from_secs(600);
-/// The minimum interval between reloads that tokens with unknown keys trigger.
+/// The minimum interval between reloads of an issuer's signing keys that are triggered by JWTs with an unknown key.
 pub const ISSUER_RELOAD_INTERVAL_MIN: Duration = Duration::from_secs(10);
-/// The timeout for a request to an issuer.
+/// The timeout for a request to a JWT issuer.
 pub const ISSUER_DEADLINE: Duration = Duration::from_secs(10);
-/// The maximum size of an issuer's response.
+/// The maximum size of a JWT issuer's response.
 pub const ISSUER_RESPONSE_BYTES_MAX: usize = MIB;
 /// The maximum number of concurrent sign-in requests from a node to issuers. Starting a sign-in needs no authentication.
 pub const SIGN_INS_MAX: usize = 8;
@@ -97,9 +99,10 @@ pub const SIGN_IN_BYTES_MAX: usize = 32 * KIB;
 pub const TOKEN_LEASE: Duration = Duration::from_secs(10);
 /// How often a node confirms that its cluster state is current. Each confirmation costs one call to the metadata leader.
 pub const STATE_CONFIRM_EVERY: Duration = Duration::from_secs(1);
-/// The timeout for one confirmation. Several attempts fit within `TOKEN_LEASE`.
+/// The timeout for a node to confirm with the metadata leader that its cluster state is current. Several attempts fit within `TOKEN_LEASE`.
 pub const STATE_CONFIRM_DEADLINE: Duration = Duration::from_secs(2);
-/// How long a request waits for its node to catch up before it gets 503: long enough for a failed confirmation and the next one.
+/// How long a request waits for its node's cluster state to be confirmed as current before it gets 503: long enough for a failed
+/// confirmation and the next one.
 pub const CATCH_UP_WAIT: Duration = Duration::from_secs(3);
 /// How often an open request or WebSocket is checked for a token that has expired or was revoked.
 pub const CREDENTIALS_CHECK_EVERY: Duration = Duration::from_millis(500);

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-/// The interval between a watched node's reports. Failures and restarts are reported immediately.
+/// The interval between a node's status reports to live monitoring clients. Failures and restarts are reported immediately.
 pub const LIVE_EVERY: Duration = Duration::from_millis(500);
 /// The minimum interval between two status samples, regardless of the number of events or watchers.
 pub const LIVE_GAP: Duration = Duration::from_millis(100);
-/// The timeout for another node's report.
+/// The timeout for another node's status report during live monitoring.
 pub const LIVE_DEADLINE: Duration = Duration::from_secs(3);
-/// The maximum number of watching sockets per node. Each keeps one call open to every other node.
+/// The maximum number of live monitoring WebSockets per node. Each keeps one call open to every other node.
 pub const WATCHERS_MAX: usize = 32;
-/// The number of events that a node keeps. The oldest is dropped first.
+/// The number of events that a node keeps in its monitoring history. The oldest is dropped first.
 pub const HISTORY_EVENTS_MAX: usize = 256;
 /// The maximum number of characters of an event's reason. The server log has the full text.
 pub const HISTORY_REASON_MAX: usize = 1_024;
@@ -18,5 +18,5 @@ pub const HISTORY_REASON_MAX: usize = 1_024;
 pub const TRANSFER_RATE_WINDOW: Duration = Duration::from_secs(2);
 /// The timeout for a node to report its transfer progress. Without a response, its moves are shown without byte counts.
 pub const TRANSFER_PROGRESS_DEADLINE: Duration = Duration::from_millis(500);
-/// The minimum size of an update that is compressed, for watchers that request compression.
+/// The minimum size of a live status update that is compressed, for clients that request compression.
 pub const LIVE_COMPRESSED_FROM_BYTES: usize = 4 * super::KIB;

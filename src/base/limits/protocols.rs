@@ -9,8 +9,8 @@ use super::{KIB, MIB, REQUEST_DECOMPRESSED_BYTES_MAX};
 pub const REQUEST_EXPANDED_BYTES_MAX: usize = 2 * REQUEST_DECOMPRESSED_BYTES_MAX;
 /// The maximum number of members per document, and of items per OTLP JSON list other than records.
 pub const DOCUMENT_MEMBERS_MAX: usize = 8 * KIB;
-/// The number of extra members that a decoder keeps. It may consume this many for the line, timestamp and labels, and the record must still
-/// show that it had too many.
+/// The number of document members that a decoder keeps beyond the limit on fields. It may consume this many for the line, timestamp and
+/// labels, and the record must still show that it had too many.
 pub const DOCUMENT_MEMBERS_SPARE: usize = 64;
 /// The maximum size of a Fluent chunk, both as sent and decompressed. Fluentd's file buffer makes chunks of 256 MB by default.
 pub const CHUNK_BYTES_MAX: usize = 1024 * MIB;
@@ -30,19 +30,20 @@ pub const BULK_NAME_BYTES_MAX: usize = 512;
 pub const PROBE_BYTES_MAX: usize = 256 * KIB;
 /// The maximum number of listeners per node, in addition to its main port.
 pub const LISTENERS_MAX: usize = 32;
-/// The maximum size of a batch of messages from a stream connection. Reading pauses until the batch is stored.
+/// The maximum size of a batch of messages from a streaming connection, such as syslog over TCP. Reading pauses until the batch is stored.
 pub const STREAM_BATCH_BYTES: usize = MIB;
-/// The maximum number of messages per batch. Each may belong to a different log stream, and all must fit in one request.
+/// The maximum number of messages per batch from a streaming connection. Each may belong to a different log stream, and all must fit in one
+/// request.
 pub const STREAM_BATCH_MESSAGES: usize = 8 * KIB;
 /// The read buffer size of a quiet connection. Thousands of them may each hold one.
 pub const STREAM_READ_BYTES: usize = 4 * KIB;
-/// The read buffer size while more data is available.
+/// The read buffer size of a streaming connection while more data is available.
 pub const STREAM_BUSY_READ_BYTES: usize = 64 * KIB;
 /// If an upload pauses for this long, its incomplete batch is stored.
 pub const UPLOAD_LINGER: Duration = Duration::from_secs(1);
 /// The delay before retrying a batch that could not be stored.
 pub const RELAY_RETRY: Duration = Duration::from_millis(250);
-/// How long a batch is retried if its sender would resend it. Other batches are retried until they are stored.
+/// How long a listener retries storing a batch whose sender would resend it. Other batches are retried until they are stored.
 pub const RELAY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval at which a listener logs what it refused. The metrics count every refusal.
 pub const REFUSED_LOG_EVERY: Duration = Duration::from_secs(10);

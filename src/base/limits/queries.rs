@@ -65,7 +65,7 @@ pub const ADMIN_BODY_BYTES_MAX: usize = 4 * KIB;
 pub const QUERY_TEXT_BYTES_MAX: usize = 16 * KIB;
 /// The maximum number of operators, calls and parentheses in a query, which bounds the depth of its syntax tree.
 pub const QUERY_DEPTH_MAX: usize = 128;
-/// The number of streams whose results a scan caches. It exceeds a tenant's stream limit per shard.
+/// The number of streams whose selector results a shard scan caches. It exceeds a tenant's stream limit per shard.
 pub const SCAN_STREAMS_CACHED: usize = 2 * STREAMS_PER_TENANT_MAX;
 /// The maximum number of regular expressions per query. Each may compile to `REGEX_BYTES_MAX`.
 pub const QUERY_REGEXES_MAX: usize = 16;
@@ -82,9 +82,10 @@ pub const FIELDS_PER_RECORD_MAX: usize = 1_024;
 pub const FIELD_BYTES_PER_RECORD_MAX: usize = MIB;
 /// The maximum size of a pipeline stage's error details. The rest is truncated.
 pub const ERROR_DETAILS_BYTES_MAX: usize = KIB;
-/// The maximum size of a template's output for one record, and of each intermediate string: one line.
+/// The maximum size of a `line_format` or `label_format` template's output for one record, and of each intermediate string: one line.
 pub const TEMPLATE_BYTES_MAX: usize = LINE_BYTES_MAX;
-/// The maximum bytes that a template may process for one record. Steps without text are charged a few bytes each. Measured at 2 to 20 ms.
+/// The maximum bytes that a `line_format` or `label_format` template may process for one record. Steps without text are charged a few bytes
+/// each. Measured at 2 to 20 ms.
 pub const TEMPLATE_WORK_MAX: usize = 8 * MIB;
 /// The maximum nesting depth of blocks, parentheses and pipes in a template, which bounds the stack.
 pub const TEMPLATE_DEPTH_MAX: usize = 32;
@@ -104,7 +105,7 @@ pub const FIELD_LINES: (usize, usize) = (100, 5_000);
 pub const FIELDS_PER_RESULT: (usize, usize) = (1_000, 5_000);
 /// The maximum number of fields kept during field detection.
 pub const FIELDS_HELD_MAX: usize = 5_000;
-/// The maximum number of distinct values counted over all fields. Their hashes are sent as one message.
+/// The maximum number of distinct values that field detection counts, over all fields. Their hashes are sent as one message.
 pub const FIELD_VALUES_HELD_MAX: usize = 262_144;
 /// The maximum number of patterns kept while counting lines. Beyond that, similar patterns are merged and the rarest are dropped.
 pub const PATTERNS_HELD_MAX: usize = 1_024;

@@ -202,7 +202,7 @@ fn year_of(seconds: i64) -> i64 {
     civil_from_seconds(seconds).0
 }
 
-/// The unparsed rest of the input.
+/// A timestamp parser. Holds the unparsed rest of the input.
 struct TimestampParser<'a>(&'a [u8]);
 
 impl<'a> TimestampParser<'a> {

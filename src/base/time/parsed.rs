@@ -3,9 +3,9 @@
 /// The order of day and month in a date such as `01/02/2026`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DateOrder {
-    /// 1 February.
+    /// Day, then month: `01/02` is 1 February.
     DayFirst,
-    /// 2 January.
+    /// Month, then day: `01/02` is 2 January.
     MonthFirst,
 }
 
@@ -21,7 +21,7 @@ pub enum ParsedTime {
     At(i64),
     /// The date is valid in only one day/month order, which is evidence for the other dates in the file.
     Ordered(i64, DateOrder),
-    /// The date is valid in both orders.
+    /// The date is valid both as day/month and as month/day.
     Ambiguous {
         day_first: i64,
         month_first: i64,
@@ -42,7 +42,7 @@ impl ParsedTime {
         if let Self::At(nanos) | Self::Ordered(nanos, _) = self { Some(nanos) } else { None }
     }
 
-    /// Returns true if the value depends on the file's date order.
+    /// Returns true if the timestamp depends on whether its date is read as day/month or month/day.
     pub fn is_ambiguous(self) -> bool {
         matches!(self, Self::Ambiguous { .. })
     }
@@ -61,13 +61,13 @@ impl ParsedTime {
         }
     }
 
-    /// Returns the order to assume for a record that is not part of a file. AM or PM suggests the US order.
+    /// Returns the day/month order to assume for a record that is not part of a file. AM or PM suggests the US order.
     pub fn likely_order(self) -> Option<DateOrder> {
         matches!(self, Self::Ambiguous { is_twelve_hour: true, .. }).then_some(DateOrder::MonthFirst)
     }
 }
 
-/// The date orders observed in one file.
+/// Tracks whether a file's unambiguous dates put the day or the month first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DateEvidence {
     day_first: bool,

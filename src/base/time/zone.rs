@@ -8,7 +8,7 @@ use jiff::tz::{AmbiguousOffset, Offset, TimeZone, TimeZoneDatabase};
 
 const HOUR: i64 = 3_600;
 
-/// Abbreviations, with the offsets in seconds that each can mean. The most common meaning comes first.
+/// Time zone abbreviations, with the UTC offsets in seconds that each can mean. The most common meaning comes first.
 const ABBREVIATIONS: [(&[u8], &[i64]); 44] = [
     (b"Z", &[0]),
     (b"z", &[0]),

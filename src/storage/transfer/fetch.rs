@@ -37,30 +37,30 @@ use crate::snapshot_transfer::{
 pub enum Event {
     /// Starts the transfer or advances time.
     Tick,
-    /// The response to `RequestManifest`.
+    /// A source node's list of snapshot files, in response to `Effect::RequestManifest`.
     Manifest { ticket: u64, outcome: Result<SnapshotManifest, FetchFailure> },
-    /// The response to `RequestChunk`.
+    /// A chunk of a file, in response to `Effect::RequestChunk`.
     Chunk { ticket: u64, outcome: Result<Bytes, FetchFailure> },
-    /// The result of `ListLocal`.
+    /// The local files of the shard, in response to `Effect::ListLocal`.
     Listed { ticket: u64, outcome: Result<LocalFiles, String> },
-    /// The result of `Append`.
+    /// The result of writing a chunk to disk for `Effect::Append`.
     Appended { ticket: u64, outcome: Result<(), String> },
-    /// The result of `Checksum`.
+    /// A local file's length and hash, in response to `Effect::Checksum`.
     Checksummed {
         ticket: u64,
         /// `Ok(None)` if the file does not exist.
         outcome: Result<Option<FileChecksum>, String>,
     },
-    /// The result of `Install`.
+    /// The result of installing the fetched snapshot for `Effect::Install`.
     Installed { ticket: u64, outcome: Result<InstallOutcome, String> },
 }
 
-/// The reason that a request to a source failed.
+/// The reason that a request to the node that serves a snapshot failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FetchFailure {
     /// The source timed out or is overloaded. Retry after a delay.
     Busy(String),
-    /// The source no longer has the lease or the file. Request a new manifest.
+    /// The source node no longer has the file, or the lease that protected it from deletion. Request a new manifest.
     Gone(String),
     /// The source is unreachable, has no suitable snapshot or sent bad data. Try another source.
     Unusable(String),
@@ -69,13 +69,13 @@ pub enum FetchFailure {
 /// An action that a [`SnapshotTransfer`] asks its driver to perform. The resulting event must carry the same `ticket`.
 #[derive(Debug)]
 pub enum Effect {
-    /// List the local files with `storage::copy::list_local`.
+    /// List the shard's local files with [`crate::snapshot_transfer::list_local`].
     ListLocal { ticket: u64 },
-    /// Request a source's manifest.
+    /// Request the list of files in a source node's newest snapshot.
     RequestManifest { ticket: u64, source: NodeId },
     /// Request a chunk of a file from a source.
     RequestChunk { ticket: u64, source: NodeId, request: ChunkRequest },
-    /// Write a chunk with `storage::copy::append`.
+    /// Write a fetched chunk to disk with [`crate::snapshot_transfer::append`].
     Append {
         ticket: u64,
         /// The file's final name.
@@ -85,13 +85,13 @@ pub enum Effect {
         offset: u64,
         chunk_data: Bytes,
     },
-    /// Hash a file with `storage::copy::measure`.
+    /// Hash a local file with [`crate::snapshot_transfer::checksum_file`].
     Checksum {
         ticket: u64,
         /// The file's current name, including any `.part` suffix.
         name: String,
     },
-    /// Install the files with `storage::copy::install`.
+    /// Install the fetched snapshot with [`crate::snapshot_transfer::install`].
     Install { ticket: u64, incoming: Box<ReceivedSnapshot> },
     /// The snapshot is installed. This is the last effect.
     Completed(InstalledSnapshot),
@@ -135,9 +135,9 @@ pub struct SnapshotTransfer {
     at_least: Index,
     sources: Vec<NodeId>,
     now: Duration,
-    /// The number of source switches so far. Selects the current source.
+    /// The number of times that the transfer has moved on to another source node. It selects the current one, round-robin.
     source_switches: usize,
-    /// Failures since the last completed file.
+    /// The number of failures since the last file was completed.
     failures: u32,
     /// Whether the source's last request failed and it is being retried once.
     retrying_source: bool,

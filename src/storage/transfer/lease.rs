@@ -15,9 +15,9 @@ use crate::snapshot;
 /// The purpose of a transfer. A node may fetch the same shard for both purposes at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeasePurpose {
-    /// For a replica on the fetching node.
+    /// The files are fetched to build or repair a replica on the fetching node.
     Replica,
-    /// For a backup that the fetching node runs.
+    /// The files are fetched for a backup that the fetching node runs.
     Backup,
 }
 
@@ -31,7 +31,8 @@ struct Lease {
     until: Duration,
 }
 
-/// The leases that a node has granted. They are kept in memory and lost on restart.
+/// The leases that a node has granted, each of which keeps a snapshot's files from being deleted while another node fetches them. They are
+/// kept in memory and lost on restart.
 ///
 /// Invariant: there are at most `TRANSFER_LEASES_MAX`, and at most one per holder, purpose and shard.
 #[derive(Clone, Debug)]

@@ -16,7 +16,7 @@ pub(super) struct LocalFile {
     pub(super) hash: Option<u128>,
 }
 
-/// A local `.part` file.
+/// A partly downloaded file, stored with the `.part` suffix.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PartialFile {
     pub(super) bytes: u64,
@@ -26,7 +26,7 @@ pub(super) struct PartialFile {
     pub(super) hash: Option<u128>,
 }
 
-/// A file in a manifest.
+/// A file that a snapshot transfer must obtain, with its expected length and hash.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TargetFile {
     pub(super) file: SnapshotFile,
@@ -35,7 +35,7 @@ pub(super) struct TargetFile {
     pub(super) digest: Option<u128>,
 }
 
-/// The next action for a file.
+/// The next step to obtain one file of a snapshot: nothing, hash the local file, or fetch from an offset.
 #[derive(Debug)]
 pub(super) enum FileAction {
     Nothing,
@@ -43,14 +43,14 @@ pub(super) enum FileAction {
     FetchFrom(u64),
 }
 
-/// The progress through one source's manifest.
+/// A snapshot transfer's progress through the files that one source node listed.
 #[derive(Debug)]
 pub(super) struct FetchPlan {
     pub(super) source: NodeId,
     pub(super) manifest: SnapshotManifest,
     /// The index of the current file. All earlier files are complete.
     pub(super) at: usize,
-    /// The total size of the earlier files, and of all files.
+    /// The total size of the completed files, and of all files in the transfer.
     pub(super) bytes: (u64, u64),
     /// The offset up to which the current file has been requested.
     pub(super) requested: u64,
@@ -61,9 +61,9 @@ pub(super) struct FetchPlan {
 /// The way in which an existing local file satisfies a manifest entry.
 #[derive(Debug)]
 pub(super) enum LocalMatch {
-    /// It is identical to the manifest's file.
+    /// The local file is identical to the source node's file.
     Identical,
-    /// It is an intact, different encoding of the same records.
+    /// The local segment is an intact, different encoding of the same records.
     Equivalent(SegmentMeta),
 }
 

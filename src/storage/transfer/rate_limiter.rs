@@ -13,7 +13,7 @@ pub struct RateLimiter {
     bytes_per_second: u64,
     /// The bucket's capacity, as the time needed to refill it.
     burst: Duration,
-    /// The time at which all granted bytes are paid for.
+    /// The time at which the rate limit will have caught up with all bytes reserved so far.
     paid_until: Duration,
     /// The limit applies until this time, because records were stored recently. `None` means that it always applies.
     active_until: Option<Duration>,

@@ -12,11 +12,11 @@ use crate::snapshot_transfer::FileChecksum;
 pub enum DamagedFile {
     /// A segment, as the newest local snapshot describes it. Another replica may encode its records differently.
     Segment(SegmentMeta),
-    /// The snapshot at this index. No other will do, because the Raft log continues from it.
+    /// The snapshot at this Raft index. Only a snapshot at the same index can replace it, because the Raft log continues from there.
     Snapshot(Index),
 }
 
-/// A source's file that can serve as a replacement.
+/// A file on another node that can replace a damaged local file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Replacement {
     Segment(SegmentMeta),

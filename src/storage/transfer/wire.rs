@@ -28,21 +28,22 @@ use super::error::TransferError;
 use crate::snapshot;
 use crate::snapshot_transfer::FileChecksum;
 
-/// The version of these messages.
+/// The format version of snapshot transfer messages.
 pub const VERSION: u8 = 1;
 
 /// Requests the manifest of a source's newest snapshot of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManifestRequest {
     pub shard: ShardId,
-    /// Whether to lease the files to the requester. `false` if it only compares manifests.
+    /// Whether the source must keep the files from deletion while the requester fetches them. `false` if the requester only compares
+    /// manifests.
     pub keep: bool,
 }
 
-/// A source's description of its newest snapshot.
+/// The list of files in a node's newest snapshot, sent to a node that wants to fetch it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotManifest {
-    /// The lease on the files, which expires after `TRANSFER_LEASE` without use. 0 if there is no lease.
+    /// The id of the lease that keeps the files from deletion, which expires after `TRANSFER_LEASE` without use. 0 if there is no lease.
     pub lease: u64,
     /// The last Raft entry in the snapshot.
     pub position: Position,
@@ -50,7 +51,7 @@ pub struct SnapshotManifest {
     pub bytes: u64,
     /// The xxh3-128 of the snapshot file.
     pub hash: u128,
-    /// The referenced segments, in offset order.
+    /// The segments that the snapshot references, in offset order.
     pub segments: Vec<SegmentMeta>,
 }
 
@@ -81,11 +82,11 @@ impl SnapshotFile {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChunkRequest {
     pub shard: ShardId,
-    /// The lease from the manifest that lists the file.
+    /// The id of the lease that protects the file from deletion, taken from the snapshot's manifest.
     pub lease: u64,
     pub file: SnapshotFile,
     pub offset: u64,
-    /// At most `TRANSFER_CHUNK_BYTES`. The chunk must not extend past the end of the file.
+    /// The chunk's length in bytes, at most `TRANSFER_CHUNK_BYTES`. The chunk must not extend past the end of the file.
     pub length: u32,
 }
 
@@ -109,14 +110,14 @@ pub struct BlockResponse {
     pub bytes: Bytes,
 }
 
-/// The reason that a source refused a request.
+/// The reason that a node refused a request for its snapshot or segment files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TransferRefusal {
     /// The source has no intact snapshot of the group.
     NoSnapshot,
     /// The source no longer has the lease or the file. The requester needs a new manifest.
     Gone,
-    /// The source has granted too many leases, or is still writing the segment.
+    /// The source node is serving too many transfers, or is still writing the segment.
     Busy,
     /// Any other failure, with a description.
     Failed(String),
@@ -216,7 +217,7 @@ impl BlockResponse {
 }
 
 impl TransferRefusal {
-    /// Encodes the refusal, truncating a long description so that it fits in a fault.
+    /// Encodes the refusal, truncating a long description so that it fits in an error response.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         match self {
@@ -313,7 +314,7 @@ mod tests {
             }
             let long = TransferRefusal::Failed(why.repeat(times)).encode();
             prop_assert!(long.len() <= FAULT_BYTES_MAX);
-            let TransferRefusal::Failed(read) = TransferRefusal::decode(&long) else { panic!("expected Refusal::Failed") };
+            let TransferRefusal::Failed(read) = TransferRefusal::decode(&long) else { panic!("expected TransferRefusal::Failed") };
             prop_assert!(why.repeat(times).starts_with(&read));
         }
 

@@ -19,17 +19,17 @@ pub(super) const WAL_DIR: &str = "wal";
 const NEW_FILE: &str = "wal/new";
 const RESERVES: [&str; 2] = ["wal/reserve-1", "wal/reserve-2"];
 
-/// An open, preallocated file: in use, spare or reserve.
+/// An open, preallocated WAL file: in use, spare, or reserved for a full disk.
 #[derive(Debug)]
 pub(super) struct AllocatedFile {
     pub(super) name: String,
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) capacity: u64,
-    /// Whether the file belongs to the reserve or was taken from it.
+    /// Whether this is one of the small WAL files reserved for a full disk, even if it is in use.
     pub(super) reserved: bool,
 }
 
-/// The spare files and the reserve.
+/// The preallocated WAL files that are not in use: spares, and those reserved for a full disk.
 #[derive(Debug)]
 pub(super) struct FilePool {
     disk: Arc<dyn Disk>,
@@ -86,12 +86,12 @@ impl FilePool {
         Ok(None)
     }
 
-    /// Returns the capacities of the spares, in the order in which `take` returns them.
+    /// Returns the sizes of the spare WAL files, in the order in which `take` returns them.
     pub(super) fn capacities(&self) -> impl Iterator<Item = u64> {
         self.spares.iter().map(|spare| spare.capacity)
     }
 
-    /// Returns whether both reserve files are available.
+    /// Returns whether both WAL files reserved for a full disk are available.
     pub(super) fn reserve_is_complete(&self) -> bool {
         self.reserves.len() == RESERVES.len()
     }
@@ -121,7 +121,7 @@ impl FilePool {
         Ok(Some(file))
     }
 
-    /// Creates a spare. Returns `false` if the disk is full.
+    /// Preallocates a spare WAL file. Returns `false` if the disk is full.
     pub(super) fn add_spare(&mut self) -> Result<bool, StorageError> {
         let name = self.next_name();
         let Some(file) = self.create(&name, self.options.file_bytes)? else { return Ok(false) };
@@ -197,8 +197,8 @@ impl FilePool {
     }
 }
 
-/// Returns the newest generation in the directory, or 0 if nothing was ever written. Returns `None` if there are no WAL files, because the
-/// directory was emptied or its file system is not mounted.
+/// Returns the sequence number (generation) of the newest WAL file, or 0 if nothing was ever written. Returns `None` if there are no WAL
+/// files, because the directory was emptied or its file system is not mounted.
 pub(super) fn newest_generation(disk: &dyn Disk) -> Result<Option<u64>, StorageError> {
     let mut newest_generation = None;
     for name in disk.list(WAL_DIR).map_err(io_error("list", WAL_DIR))? {

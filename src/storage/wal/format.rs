@@ -62,9 +62,9 @@ use millpond_base::mutant;
 pub(super) const RECORDS_AT: u64 = 512;
 /// The size of a record without its payload.
 pub(super) const RECORD_BYTES: usize = 48;
-/// The total size of a mark.
+/// The size of a mark, the WAL record that starts each group commit.
 pub(super) const MARK_BYTES: u64 = (RECORD_BYTES + MARK_PAYLOAD_BYTES) as u64;
-/// The prefix of a mark's payload.
+/// The magic bytes at the start of a group commit marker's payload, which let recovery find markers after a corrupt record.
 pub(super) const MARK_MAGIC: &[u8; 8] = b"MPONDMRK";
 
 const MARK_PAYLOAD_BYTES: usize = 20;
@@ -91,7 +91,7 @@ pub(super) enum HeaderError {
 /// The header of a WAL file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct WalFileHeader {
-    /// 0 is encoded as the oldest supported version.
+    /// The file's WAL format version. A value of 0 is written as the oldest supported version.
     pub(super) version: u32,
     pub(super) generation: u64,
     pub(super) salt: u64,
@@ -138,18 +138,18 @@ impl WalFileHeader {
         })
     }
 
-    /// Returns the initial value of the checksum chain.
+    /// Returns the seed for the checksum of the file's first record. Each later record's checksum is seeded with the previous one.
     pub(super) fn chain(&self) -> u32 {
         next_chain(crc32c_append(crc32c(&self.salt.to_le_bytes()), &self.generation.to_le_bytes()))
     }
 }
 
-/// Returns the chain value for the record that follows one with this checksum.
+/// Returns the seed for the next WAL record's checksum, given this record's checksum.
 pub(super) fn next_chain(checksum: u32) -> u32 {
     if mutant!(GenerationIgnored) { 0 } else { checksum }
 }
 
-/// The replica that a record belongs to.
+/// Identifies the Raft log that a WAL record belongs to, by shard and replica.
 pub(super) type RaftLogId = (ShardId, ReplicaId);
 
 /// A decoded record, without an entry's payload.
@@ -199,7 +199,7 @@ impl WalRecord {
     }
 }
 
-/// A record's position, with the salt and chain value needed to encode it.
+/// The position at which a WAL record is written, with the file's salt and the checksum seed needed to encode it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RecordSlot {
     pub(super) position: WalPosition,
@@ -258,7 +258,7 @@ impl RecordHeader {
     }
 }
 
-/// Decodes a complete record. Returns `None` if its checksum does not continue `chain` or it is malformed.
+/// Decodes a complete WAL record. Returns `None` if it is malformed or its checksum, seeded with `chain`, does not match.
 pub(super) fn decode(record: &[u8], chain: u32) -> Option<(RaftLogId, WalRecord)> {
     let header = RecordHeader::decode(record)?;
     let valid =
@@ -289,8 +289,8 @@ pub(super) fn decode(record: &[u8], chain: u32) -> Option<(RaftLogId, WalRecord)
     sized.then_some((owner, item))
 }
 
-/// Decodes a mark using only its own checksum, not the chain, and returns the durable position that it records. `record` starts at a
-/// candidate mark.
+/// Decodes a group commit marker using only its own checksum, which does not depend on earlier records, and returns the durable position
+/// that it states. `record` starts at a candidate marker.
 pub(super) fn decode_unchained_mark(record: &[u8], salt: u64, position: WalPosition) -> Option<WalPosition> {
     let payload = record.get(RECORD_BYTES..RECORD_BYTES + MARK_PAYLOAD_BYTES)?;
     let durable = WalPosition { generation: u64_at(record, 24)?, offset: u64_at(record, 16)? };

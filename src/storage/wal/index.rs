@@ -17,7 +17,7 @@ pub(super) struct EntryLocation {
     pub(super) offset: u32,
     /// The length of the whole record.
     pub(super) length: u32,
-    /// The chain value that the record's checksum starts from.
+    /// The seed of this record's checksum, normally the previous record's checksum.
     pub(super) chain: u32,
 }
 
@@ -79,7 +79,7 @@ impl RaftLogIndex {
         (self.hard_state, self.hard_state_generation) = (hard_state, generation);
     }
 
-    /// Returns whether the generation contains live records of this Raft log.
+    /// Returns whether the WAL file with this generation number contains live records of this Raft log.
     pub(super) fn needs(&self, generation: u64) -> bool {
         self.hard_state_generation == generation
             || self.trimmed_generation == generation
@@ -137,7 +137,7 @@ impl WalIndex {
         self.raft_logs.values().any(|raft_log| raft_log.needs(generation))
     }
 
-    /// Returns the live entry bytes in a generation for each replica that has any.
+    /// Returns each replica's bytes of live entries in the WAL file with this generation number, omitting replicas with none.
     pub(super) fn live_bytes(&self, generation: u64) -> impl Iterator<Item = (RaftLogId, u64)> {
         self.iter().filter_map(move |(owner, raft_log)| Some((owner, *raft_log.live_bytes.get(&generation)?)))
     }

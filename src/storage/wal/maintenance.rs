@@ -11,7 +11,7 @@ use super::format::{RaftLogId, WalRecord};
 use super::{MaintenanceReport, Wal, WalSpace};
 use crate::error::StorageError;
 
-/// The number of rounds needed to free one file.
+/// The number of group commits needed before a WAL file can be recycled.
 const GROUPS_TO_RECYCLE: usize = 3;
 
 impl Wal {
@@ -58,7 +58,7 @@ impl Wal {
         })
     }
 
-    /// Frees the files that a durable mark says are no longer needed.
+    /// Recycles the WAL files that are durably recorded as no longer needed. Returns their number.
     fn release(&mut self) -> Result<usize, StorageError> {
         assert!(!self.group_is_open(), "WAL files must not be recycled while a write is pending");
         let mut recycled = 0;
@@ -73,7 +73,7 @@ impl Wal {
         Ok(recycled)
     }
 
-    /// Switches to a spare if the tail is a reserve file, so that the reserve can be restored.
+    /// If records are going to a file reserved for a full disk, switches to a spare WAL file, so that the reserve can be restored.
     fn leave_reserve(&mut self) {
         let reserved = self.wal_files.back().is_some_and(|tail| tail.file.reserved);
         if reserved && let Some(file) = self.files.take() {
@@ -81,7 +81,7 @@ impl Wal {
         }
     }
 
-    /// Advances the oldest needed generation past files without live records.
+    /// Marks the oldest WAL files as unneeded while they have no live records, by advancing `first`.
     fn advance_first(&mut self) {
         assert!(self.pending.changes.is_empty(), "the index must include all records before it is used to free files");
         let tail = self.end().generation;
@@ -120,7 +120,7 @@ impl Wal {
         }
     }
 
-    /// Restores the reserve, then ensures half a file of free space, as far as the disk allows.
+    /// Recreates the WAL files reserved for a full disk, then ensures half a file of free space, as far as the disk allows.
     pub(super) fn preallocate(&mut self) -> Result<(), StorageError> {
         if self.files.restore_reserve()? && self.free_bytes() < self.options.file_bytes / 2 {
             self.files.add_spare()?;

@@ -4,6 +4,9 @@
 //! to the last file, the tail. When that is full, a spare file becomes the tail. The oldest file is recycled once it has no live records. A
 //! small amount of live data is first rewritten at the tail.
 //!
+//! Each use of a file has an increasing sequence number, its *generation*. Each group commit starts with a *mark*, a record that states the
+//! durable position and the oldest generation still needed.
+//!
 //! Invariants:
 //! - Each group is written and synced before the next one starts. So any position that a group's mark calls durable really was.
 //! - A file is fully durable before the next file's header is written. Only the last file can have a torn tail.
@@ -137,9 +140,9 @@ pub enum RaftLogOp {
 pub struct FlushStats {
     /// Bytes written.
     pub bytes: u64,
-    /// Records written, excluding marks.
+    /// The number of WAL records written, excluding the marker that starts each group commit.
     pub records: u64,
-    /// One sync, plus one for each new WAL file. Zero if nothing was pending.
+    /// The number of disk syncs: one, plus one for each new WAL file. Zero if nothing was pending.
     pub syncs: u64,
 }
 
@@ -148,7 +151,7 @@ pub struct FlushStats {
 pub struct RecoveryReport {
     /// The number of WAL files in use.
     pub files: usize,
-    /// Records read, excluding marks.
+    /// The number of WAL records read, excluding the marker that starts each group commit.
     pub records: u64,
     /// Bytes of the last file's records that were rewritten and synced.
     pub rewritten_bytes: u64,
@@ -168,8 +171,8 @@ pub enum WalSpace {
 /// The result of WAL maintenance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MaintenanceReport {
-    /// The shards whose entries pin the oldest file while the WAL is above half of its limit, largest first. They should be sealed and
-    /// trimmed.
+    /// The shards whose entries keep the oldest WAL file from being recycled while the WAL is above half of its limit, largest first. They
+    /// should be sealed and trimmed.
     pub pinning: Vec<ShardId>,
     /// The WAL's size. See [`Wal::bytes`].
     pub bytes: u64,
@@ -180,7 +183,7 @@ pub struct MaintenanceReport {
     pub space: WalSpace,
 }
 
-/// A WAL file in use. `end` and `chain` include records that are not flushed yet.
+/// A WAL file in use. Its end offset and running checksum (`chain`) include records that are not flushed yet.
 #[derive(Debug)]
 struct WalFile {
     file: AllocatedFile,
@@ -200,7 +203,7 @@ impl WalFile {
 struct PendingWrite {
     generation: u64,
     at: u64,
-    /// Record headers, marks and short payloads.
+    /// A buffer for the small pieces of the write: record headers, group commit markers and short payloads.
     scratch: Vec<u8>,
     parts: Vec<WritePiece>,
 }
@@ -216,7 +219,7 @@ impl PendingWrite {
         Self { generation, at, scratch: Vec::new(), parts: Vec::new() }
     }
 
-    /// Adds the scratch bytes from `from` onwards to the write.
+    /// Adds the bytes of the `scratch` buffer from offset `from` onwards to the pending write.
     fn push_scratch(&mut self, from: usize) {
         let to = self.scratch.len();
         match self.parts.last_mut() {
@@ -252,7 +255,7 @@ impl PendingWrite {
 struct PendingFlush {
     groups: Vec<PendingWrite>,
     changes: Vec<(RaftLogId, WalRecord, EntryLocation)>,
-    /// The oldest needed generation, as written in the pending marks.
+    /// The sequence number (generation) of the oldest WAL file that is still needed, as this flush will record it.
     first: u64,
 }
 
@@ -262,18 +265,18 @@ pub struct Wal {
     options: WalOptions,
     seed: u64,
     files: FilePool,
-    /// Oldest first. The last one is the tail, which receives new records.
+    /// The WAL files in use, oldest first. The last one is the tail, which receives new records.
     wal_files: VecDeque<WalFile>,
-    /// The format version that new records require. A tail with an older version accepts no more records.
+    /// The WAL format version that new records require. If the current file has an older version, a new file is started.
     version: u32,
     newest: u64,
     index: WalIndex,
     /// The last index of each Raft log, including pending changes.
     ends: BTreeMap<RaftLogId, Index>,
     pending: PendingFlush,
-    /// The oldest generation that is still needed.
+    /// The sequence number (generation) of the oldest WAL file that is still needed.
     first: u64,
-    /// The value of `first` in the latest durable mark or header.
+    /// The oldest needed WAL file generation that is durably recorded on disk. Only older files may be recycled.
     first_durable: u64,
     poisoned: bool,
 }
@@ -293,8 +296,8 @@ impl Wal {
         recover::open(disk, options, seed)
     }
 
-    /// Returns the newest WAL generation on the disk, or 0 if nothing was ever written. Returns `None` if there are no WAL files. A WAL
-    /// that was opened once always has files, and its generation never decreases.
+    /// Returns the sequence number (generation) of the newest WAL file on the disk, or 0 if nothing was ever written. Returns `None` if
+    /// there are no WAL files. A WAL that was opened once always has files, and its generation never decreases.
     ///
     /// # Errors
     /// Returns [`StorageError::Io`] if the directory cannot be read.
@@ -302,7 +305,7 @@ impl Wal {
         files::newest_generation(disk)
     }
 
-    /// Returns the newest generation. See [`Wal::newest_generation_on`].
+    /// Returns the sequence number (generation) of the newest WAL file. See [`Wal::newest_generation_on`].
     pub fn newest(&self) -> u64 {
         self.newest
     }
@@ -430,7 +433,7 @@ impl Wal {
         self.wal_files.iter().map(|wal_file| wal_file.file.capacity).sum()
     }
 
-    /// Returns the available space, as of the last [`Wal::maintenance`].
+    /// Returns whether the WAL has space for all writes or only for small ones, as of the last [`Wal::maintain`].
     pub fn space(&self) -> WalSpace {
         if self.can_admit(0) { WalSpace::Ample } else { WalSpace::ReserveOnly }
     }
@@ -446,7 +449,7 @@ impl Wal {
             && self.bytes().saturating_add(bytes) <= bound
     }
 
-    /// Returns the free bytes in the tail and the spares, excluding the reserve.
+    /// Returns the free bytes in the current WAL file and the preallocated spare files, excluding the files reserved for a full disk.
     fn free_bytes(&self) -> u64 {
         let tail = self.wal_files.back().filter(|tail| !tail.file.reserved).map_or(0, WalFile::remaining);
         let spare = |capacity: u64| capacity.saturating_sub(RECORDS_AT + MARK_BYTES);
@@ -531,7 +534,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Returns whether records of these sizes fit in the tail and the spares. Must mirror `queue_record`.
+    /// Returns whether records of these sizes fit in the current WAL file and the spare files. Must mirror `queue_record`.
     fn fits(&self, sizes: &[u64], small: bool) -> bool {
         let mut spares = self.files.capacities();
         let mut remaining = self.tail_free_bytes(small);
@@ -545,7 +548,8 @@ impl Wal {
         true
     }
 
-    /// Returns the record bytes that the tail can accept, allowing for a leading mark. A reserve file accepts only small changes.
+    /// Returns the record bytes that still fit in the current WAL file, allowing for a group commit marker. A file reserved for a full disk
+    /// accepts only small changes.
     fn tail_free_bytes(&self, small: bool) -> u64 {
         let takes = |tail: &&WalFile| tail.header.version >= self.version && (small || !tail.file.reserved);
         let Some(tail) = self.wal_files.back().filter(takes) else { return 0 };
@@ -567,7 +571,7 @@ impl Wal {
         self.encode_record(owner, item, payload);
     }
 
-    /// Makes `file` the new tail and queues its header and first mark.
+    /// Makes `file` the WAL file that receives new records, and queues its header and first group commit marker.
     fn rotate(&mut self, file: AllocatedFile) {
         let previous = self.end();
         assert!(previous.generation <= self.newest, "WAL generations must increase");
@@ -595,7 +599,7 @@ impl Wal {
         self.mark(previous);
     }
 
-    /// Starts a pending write to the current tail, beginning with a mark.
+    /// Starts a group commit in the current WAL file, beginning with its marker record.
     fn open_group(&mut self) {
         assert!(!self.group_is_open(), "a WAL file gets at most one write per flush");
         let end = self.end();
@@ -616,7 +620,7 @@ impl Wal {
         self.encode_record((ShardId(0), ReplicaId(0)), WalRecord::Mark { durable, first }, Bytes::new());
     }
 
-    /// Encodes one record at the end of the tail, into the open group.
+    /// Encodes one record into the pending group commit, at the end of the current WAL file.
     fn encode_record(&mut self, owner: RaftLogId, item: WalRecord, payload: Bytes) {
         let position = self.end();
         let tail = self.wal_files.back_mut().expect("a group is open");

@@ -73,8 +73,9 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: WalOptions, seed: u64) -> Resul
 /// A WAL file before the tail, with the end offset of its records.
 type CompleteFile = (AllocatedFile, WalFileHeader, u64);
 
-/// Returns the needed files before the tail, oldest first, and the files that are unneeded only according to a mark that may not be
-/// durable. The latter must be kept until the new tail's header is durable, but may already be gone.
+/// Follows the headers back from the newest WAL file. Returns the earlier files that are needed, oldest first, and the files that are
+/// unneeded only according to a group commit marker that may not be durable. The latter must be kept until the new tail's header is
+/// durable, but may already be gone.
 fn chain(
     files: &mut BTreeMap<u64, (AllocatedFile, WalFileHeader)>,
     tail: &RecoveredTail,
@@ -101,23 +102,23 @@ fn chain(
     Ok((chain, retained))
 }
 
-/// The last file of the chain, after its records were scanned.
+/// The newest WAL file, after recovery has scanned its records.
 #[derive(Debug)]
 struct RecoveredTail {
     file: AllocatedFile,
     header: WalFileHeader,
-    /// The end of its valid records.
+    /// The offset at which the file's valid records end.
     end: u64,
     /// The file is known to be durable up to this offset.
     durable: u64,
-    /// The oldest generation that is needed.
+    /// The sequence number (generation) of the oldest WAL file that is still needed.
     first: u64,
-    /// The oldest needed generation according to marks that are known to be durable.
+    /// Like `first`, the oldest WAL file still needed, but using only information that is known to be durable.
     first_durable: u64,
 }
 
 impl RecoveredTail {
-    /// Scans the last file. A break in the chain is corruption if it is below the durable offset, and a torn tail otherwise.
+    /// Scans the newest WAL file. A record with a bad checksum is corruption if it is below the durable offset, and a torn write otherwise.
     fn scan(file: AllocatedFile, header: WalFileHeader, report: &mut RecoveryReport) -> Result<Self, StorageError> {
         let mut scanner = WalScanner::new(&file, header);
         let (mut durable, mut first, mut first_durable) = (header.durable, header.first, header.first);
@@ -146,7 +147,7 @@ impl RecoveredTail {
     }
 }
 
-/// The state that replay builds up.
+/// The index and statistics that WAL recovery builds as it replays records.
 #[derive(Debug, Default)]
 struct WalReplay {
     index: WalIndex,

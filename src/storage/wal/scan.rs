@@ -14,7 +14,7 @@ use super::format::{
 };
 use crate::error::{StorageError, io_error};
 
-/// The size of each read.
+/// The number of bytes read at once when scanning a WAL file.
 const WINDOW_BYTES: u64 = 1 << 20;
 
 /// A read buffer over a file.
@@ -41,7 +41,7 @@ impl Window<'_> {
     }
 }
 
-/// A record with a valid chained checksum.
+/// A WAL record that was read and whose checksum is valid.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ScannedRecord {
     pub(super) owner: RaftLogId,
@@ -49,11 +49,11 @@ pub(super) struct ScannedRecord {
     pub(super) offset: u64,
     /// The length of the whole record.
     pub(super) length: u32,
-    /// The chain value that the record's checksum starts from.
+    /// The seed of this record's checksum, normally the previous record's checksum.
     pub(super) chain: u32,
 }
 
-/// Follows the checksum chain through one WAL file.
+/// Reads the records of one WAL file in order, until one fails its checksum.
 #[derive(Debug)]
 pub(super) struct WalScanner<'a> {
     window: Window<'a>,
@@ -67,12 +67,12 @@ impl<'a> WalScanner<'a> {
         Self { window: Window { file, at: 0, bytes: Vec::new() }, header, at: RECORDS_AT, chain: header.chain() }
     }
 
-    /// Returns the offset of the next record, or of the end of the chain.
+    /// Returns the offset of the next record, or the end of the valid records.
     pub(super) fn at(&self) -> u64 {
         self.at
     }
 
-    /// Returns the next record, or `None` if the chain ends for any reason.
+    /// Returns the next record, or `None` if no valid record follows.
     pub(super) fn next(&mut self) -> Result<Option<ScannedRecord>, StorageError> {
         match self.read()? {
             #[cfg(debug_assertions)]
@@ -81,7 +81,8 @@ impl<'a> WalScanner<'a> {
         }
     }
 
-    /// Returns the first mark after the end of the chain, from any use of the file. Only a planted bug calls this.
+    /// Returns the first group commit marker after the last valid record, even one from an earlier use of the file. Only a deliberately
+    /// injected bug calls this.
     #[cfg(debug_assertions)]
     fn read_past_end(&mut self) -> Result<Option<ScannedRecord>, StorageError> {
         let end = self.at;
@@ -118,7 +119,8 @@ impl<'a> WalScanner<'a> {
         Ok(&record.expect("the record was already read in full")[RECORD_BYTES..])
     }
 
-    /// Returns whether the bytes at the end of the chain are a partial record from this use of the file.
+    /// Returns whether the bytes after the last valid record are a partly written record, and not leftovers from an earlier use of the
+    /// file.
     pub(super) fn ends_torn(&mut self) -> Result<bool, StorageError> {
         let generation = self.header.generation;
         Ok(self.record_header()?.is_some_and(|record_header| record_header.generation == generation))
@@ -128,7 +130,8 @@ impl<'a> WalScanner<'a> {
         Ok(self.window.get(self.at, RECORD_BYTES as u64)?.and_then(RecordHeader::decode))
     }
 
-    /// Returns the highest offset known to be durable, according to the header and the marks after the end of the chain.
+    /// Returns the highest offset known to be durable, according to the file's header and the group commit markers after the last valid
+    /// record.
     pub(super) fn durable_beyond(&mut self) -> Result<u64, StorageError> {
         let mut durable = self.header.durable;
         let mut at = self.at;
@@ -152,7 +155,7 @@ impl<'a> WalScanner<'a> {
     }
 }
 
-/// Returns the next window to search. The caller overlaps consecutive windows by one byte less than a mark.
+/// Returns the next byte range to search for group commit markers. The caller overlaps consecutive ranges by one byte less than a marker.
 fn search_range(at: u64, capacity: u64) -> Option<Range<u64>> {
     let end = at.saturating_add(WINDOW_BYTES).min(capacity);
     (at < end).then_some(at..end)
