@@ -38,9 +38,9 @@ pub enum ConfigError {
     #[error("{file}:{line}:{column}: {message}\n  {line} | {excerpt}")]
     Syntax {
         file: String,
-        /// Starts at 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// Starts at 1.
+        /// The column number, starting at 1.
         column: usize,
         message: String,
         /// The text of the offending line.
@@ -75,7 +75,7 @@ pub enum ConfigError {
         "{file}: this node's address in the cluster file, `{address}`, is a host name: set `{key}` to the address to bind"
     )]
     BindMissing { file: String, key: &'static str, address: String },
-    /// An invalid issuer, grant or listener.
+    /// An invalid JWT issuer, permission grant or listener.
     #[error("{file}: {why}")]
     Access { file: String, why: String },
     #[error("{file}: set both `tls.clients_certificate` and `tls.clients_key`, or neither")]
@@ -174,7 +174,7 @@ struct BackupFile {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeConfig {
-    /// Starts at 1 and is never reused.
+    /// The node id, which is at least 1 and is never reused.
     pub id: NodeId,
     /// A human-readable name.
     pub name: Name,
@@ -202,17 +202,17 @@ pub struct NodeFile {
     pub peer: Option<SocketAddr>,
     /// The amount of memory that the node may use.
     pub memory_bytes: Option<ByteSize>,
-    /// See [`NodeSettings::hosts`].
+    /// The host names that clients may use for this node, in addition to those in the cluster file.
     #[serde(default)]
     pub hosts: Vec<Host>,
-    /// See [`NodeSettings::allowed_origins`].
+    /// The web origins that may send records (CORS), in addition to the node's own.
     #[serde(default)]
     pub allowed_origins: Vec<Origin>,
-    /// See [`TlsSettings`].
+    /// The `[tls]` table. Without it, TLS is disabled.
     pub tls: Option<TlsFile>,
-    /// See [`NodeSettings::authentication`].
+    /// Whether clients must authenticate.
     pub authentication: Option<bool>,
-    /// See [`NodeSettings::open_metrics`].
+    /// Whether `/metrics` is served without authentication.
     pub open_metrics: Option<bool>,
     /// Allows unsecured listeners to be reachable from other hosts.
     pub insecure: Option<bool>,
@@ -221,36 +221,25 @@ pub struct NodeFile {
     pub log_format: Option<LogFormat>,
     #[serde(default)]
     pub limits: LimitsFile,
-    /// Additional listeners.
+    /// Listeners for receiving records, in addition to the main HTTP listener.
     #[serde(default)]
     pub listeners: Vec<ListenerConfig>,
 }
 
-/// The raw `[limits]` table.
+/// The `[limits]` table of a node file, before defaults are applied. [`NodeLimits`] describes each field.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LimitsFile {
-    /// See [`NodeLimits::wal_segment_bytes`].
     pub wal_segment_bytes: Option<ByteSize>,
-    /// See [`NodeLimits::wal_bytes_max`].
     pub wal_bytes_max: Option<ByteSize>,
-    /// See [`NodeLimits::head_bytes_max`].
     pub head_bytes_max: Option<ByteSize>,
-    /// See [`NodeLimits::sealing_bytes_max`].
     pub sealing_bytes_max: Option<ByteSize>,
-    /// See [`NodeLimits::head_age_max`].
     pub head_age_max: Option<ConfigDuration>,
-    /// See [`NodeLimits::connections_max`].
     pub connections_max: Option<u64>,
-    /// See [`NodeLimits::queries_running_max`].
     pub queries_running_max: Option<u64>,
-    /// See [`NodeLimits::disk_warn_percent`].
     pub disk_warn_percent: Option<u64>,
-    /// See [`NodeLimits::disk_refuse_percent`].
     pub disk_refuse_percent: Option<u64>,
-    /// See [`NodeLimits::disk_warn_free`].
     pub disk_warn_free: Option<ByteSize>,
-    /// See [`NodeLimits::disk_refuse_free`].
     pub disk_refuse_free: Option<ByteSize>,
 }
 
@@ -274,9 +263,9 @@ pub struct ClusterSettings {
     pub nodes: Vec<NodeConfig>,
     /// The backup schedule. If `None`, backups run only on request.
     pub backup: Option<BackupSettings>,
-    /// The accepted JWT issuers and their grants.
+    /// The accepted JWT issuers and the permissions that their tokens grant.
     pub issuers: Vec<JwtIssuer>,
-    /// The grants for client certificates.
+    /// The permissions granted to TLS client certificates.
     pub certificates: Vec<CertificateGrant>,
 }
 
@@ -297,7 +286,7 @@ pub struct SettingHash {
     pub key: &'static str,
     /// The XXH3-64 hash of the key and its value.
     pub hash: u64,
-    /// Whether the setting must always match, as opposed to only until the cluster is formed.
+    /// Whether the setting must be equal on all nodes for the whole life of the cluster, rather than only until the cluster is formed.
     pub lasting: bool,
 }
 
@@ -330,7 +319,7 @@ pub struct NodeSettings {
     pub limits: NodeLimits,
     /// `None` disables TLS.
     pub tls: Option<TlsSettings>,
-    /// Additional listeners.
+    /// Listeners for receiving records, in addition to the main HTTP listener.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub listeners: Vec<ListenerConfig>,
 }
@@ -342,12 +331,12 @@ pub struct NodeLimits {
     pub wal_segment_bytes: ByteSize,
     /// The size of the node's WAL above which an unreachable replica no longer prevents trimming.
     pub wal_bytes_max: ByteSize,
-    /// The uncompressed head bytes of all shards on the node, above which the largest head is sealed.
+    /// The total uncompressed size of the node's heads (records not yet written to segments), above which the largest head is written out.
     pub head_bytes_max: ByteSize,
-    /// The uncompressed bytes of heads that are being sealed, counted up to `head_bytes_max`. Above the sum of both limits, the node
-    /// applies backpressure to writes.
+    /// The limit for uncompressed in-memory records that are being written to segments, counted up to `head_bytes_max`. Above the sum of
+    /// both limits, the node applies backpressure to writes.
     pub sealing_bytes_max: ByteSize,
-    /// The age, in shard time, at which a head is sealed even if it is small.
+    /// The age, by the shard leader's clock, at which a shard's in-memory records are written to a segment even if there are few.
     pub head_age_max: ConfigDuration,
     /// The maximum concurrent connections of the HTTP listener.
     pub connections_max: u64,
@@ -357,9 +346,10 @@ pub struct NodeLimits {
     pub disk_warn_percent: u64,
     /// The disk usage, in percent, at which the node rejects writes. At 100, it rejects them only when the WAL cannot be written.
     pub disk_refuse_percent: u64,
-    /// The node does not warn while more than this is free, whatever the percentage. A few percent of a large disk is a lot of space.
+    /// The node does not warn about disk usage while more than this much space is free, whatever the percentage. A few percent of a large
+    /// disk is a lot of space.
     pub disk_warn_free: ByteSize,
-    /// The node accepts writes while more than this is free, whatever the percentage.
+    /// The node accepts writes while more than this much disk space is free, whatever the percentage.
     pub disk_refuse_free: ByteSize,
 }
 
@@ -381,7 +371,7 @@ fn parse<T: for<'de> Deserialize<'de>>(text: &str, file: &str) -> Result<T, Conf
     })
 }
 
-/// Formats a value in the unit of its key.
+/// Formats a setting's value for an error message, as a byte size if the key names one.
 fn format_value(key: &str, value: u64) -> String {
     if key.contains("_bytes") { ByteSize(value).to_string() } else { value.to_string() }
 }

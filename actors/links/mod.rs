@@ -67,7 +67,7 @@ pub trait Inbound: Send + Sync + 'static {
     /// Called when the peer's process has restarted.
     fn peer_restarted(&self, peer: NodeId, boot: BootId);
 
-    /// Called in the first stage of failure detection: the peer may no longer be the leader of any shard.
+    /// Called when `peer` has missed heartbeats but is not presumed down yet. It may no longer be the leader of any shard.
     fn peer_doubted(&self, peer: NodeId);
 }
 
@@ -77,7 +77,7 @@ pub trait Inbound: Send + Sync + 'static {
 pub enum PeerState {
     /// Not connected yet, or the handshake is in progress.
     Connecting,
-    /// Both nodes accepted each other.
+    /// Both nodes accepted each other's handshake.
     Connected,
     /// Presumed down: the peer has been silent for too long, or its address refuses connections.
     Suspected,
@@ -98,7 +98,7 @@ pub struct PeerReport {
     pub since: i64,
     /// The error of the last connection attempt. `None` after a successful one.
     pub connection: Option<String>,
-    /// The boot number of the peer's process, once known.
+    /// Identifies the current run of the peer's process, once known. It changes when the peer restarts.
     pub boot: Option<BootId>,
     /// Bytes of bulk data in flight, counted against the flow control credit.
     pub credit_outstanding: u64,
@@ -120,10 +120,10 @@ pub struct PeerReport {
     pub lost_bytes: u64,
 }
 
-/// An error from an RPC to a peer.
+/// An error from an RPC to another node.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum CallError {
-    /// The request was not sent.
+    /// The peer is not connected, so the request was not sent.
     #[error("node {0} is not reachable")]
     Unreachable(NodeId),
     /// Too many requests to the node are pending. This one was not sent.
@@ -202,9 +202,9 @@ struct LinksShared {
     tree: TreeHandle,
     /// Peer addresses from the configuration. Immutable.
     configured: BTreeMap<NodeId, String>,
-    /// Addresses of further nodes, learned from peers. For a joining node, this may be the only way to find the leader.
+    /// The addresses of cluster members that peers have reported. For a joining node, this may be the only way to find the leader.
     discovered: watch::Sender<BTreeMap<NodeId, String>>,
-    /// Written when a peer is added or removed. Borrowed briefly on every send.
+    /// The current peers. Written when a peer is added or removed, and borrowed briefly on every send.
     peer_set: watch::Sender<PeerSet>,
     /// The address of a duplicate process with this node's ID, if a peer has reported one.
     duplicate_address: watch::Sender<Option<String>>,
@@ -276,7 +276,7 @@ impl Links {
         });
     }
 
-    /// Subscribes to the addresses set by [`Self::set_discovered_peers`].
+    /// Subscribes to the addresses of the cluster members that peers have reported.
     pub(crate) fn subscribe_discovered_peers(&self) -> watch::Receiver<BTreeMap<NodeId, String>> {
         self.shared.discovered.subscribe()
     }
@@ -296,7 +296,7 @@ impl Links {
         self.shared.peer_set.borrow().contains(node)
     }
 
-    /// Returns a child spec for each peer link, for the `links` supervisor.
+    /// Returns the specification with which the `links` supervisor starts each peer's link actor.
     pub fn specs(&self, env: &Env, inbound: &Arc<dyn Inbound>) -> Vec<ChildSpec> {
         let spec = |(&node, peer): (&NodeId, &PeerHandle)| {
             let (env, inbound, report) = (env.clone(), Arc::clone(inbound), peer.report.clone());
@@ -401,7 +401,7 @@ impl Links {
         self.shared.duplicate_address.send_replace(Some(address));
     }
 
-    /// Subscribes to the address set by [`Self::report_duplicate_process`].
+    /// Subscribes to reports of another process running with this node's ID. The value is that process's address.
     pub(crate) fn subscribe_duplicate_process(&self) -> watch::Receiver<Option<String>> {
         self.shared.duplicate_address.subscribe()
     }
@@ -410,14 +410,14 @@ impl Links {
     pub fn connection_opened(&self, peer: NodeId) {
         if let Some(peer) = self.shared.peer_set.borrow().peers.get(&peer) {
             peer.report.send_modify(|report| report.connection = None);
-            // Safe to lose: a peer link sends a handshake when it starts.
+            // This message may be lost: a restarted peer link actor sends a handshake anyway.
             let _ = peer.link.cast(PeerLinkMessage::Opened);
         }
     }
 
     /// Called by the transport when it has no connection to a peer and the peer's address refuses new ones.
     pub fn connection_refused(&self, peer: NodeId) {
-        // Safe to lose: a peer link starts out disconnected.
+        // This message may be lost: a restarted peer link actor starts out disconnected anyway.
         let _ = self.cast(peer, PeerLinkMessage::ConnectionRefused);
     }
 

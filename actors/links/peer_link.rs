@@ -26,9 +26,9 @@ const HELLO_TICKS: u64 = 4;
 pub enum PeerLinkMessage {
     /// The periodic heartbeat timer fired.
     Tick,
-    /// Sends the queued messages.
+    /// Sends the queued outgoing messages to the peer.
     Flush,
-    /// The transport has a new connection.
+    /// The transport has opened a new connection to the peer.
     Opened,
     /// The peer's address refuses connections.
     ConnectionRefused,
@@ -42,7 +42,7 @@ pub enum PeerLinkMessage {
     Raft {
         shard: ShardId,
         message: Bytes,
-        /// Whether it is a control message, which is sent ahead of bulk data.
+        /// Whether this is a Raft control message, which is sent ahead of bulk data.
         control: bool,
     },
     /// Sends an RPC to the peer.
@@ -57,7 +57,7 @@ pub enum PeerLinkMessage {
     Probe(oneshot::Sender<BootId>),
     /// The response to an RPC from the peer.
     Answer {
-        /// The peer's incarnation at the time of the request.
+        /// The run of the peer's link actor that sent the request.
         incarnation: LinkIncarnation,
         /// The request ID.
         call: u64,
@@ -65,14 +65,14 @@ pub enum PeerLinkMessage {
     },
     /// The result of validating the peer's handshake.
     HelloValidated {
-        /// The peer incarnation that sent the handshake.
+        /// The run of the peer's link actor that sent the handshake.
         incarnation: LinkIncarnation,
-        /// `Err` holds the reason for a rejection.
+        /// `Err` holds the reason for rejecting the peer's handshake.
         verdict: Result<(), String>,
     },
 }
 
-/// The actor that runs one end of a link.
+/// The actor that runs this node's end of the link to one peer.
 #[derive(Debug)]
 pub struct PeerLinkActor;
 
@@ -88,9 +88,9 @@ pub struct PeerLinkArguments {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Flush {
     None,
-    /// Already in the mailbox.
+    /// A `Flush` message is already in the actor's mailbox.
     Queued,
-    /// Will be sent after the linger delay.
+    /// A timer will send a `Flush` message after a short batching delay.
     Later,
 }
 
@@ -99,7 +99,7 @@ pub struct PeerLinkState {
     arguments: PeerLinkArguments,
     link: Link,
     effects: Vec<Effect>,
-    /// Whether data was waiting for flow control credit after the last step.
+    /// Whether outgoing data was waiting for flow control credit after the last event.
     starved: bool,
     started: Instant,
     flush: Flush,
@@ -146,7 +146,7 @@ impl Actor for PeerLinkActor {
         myself.cast_every(LINK_HEARTBEAT, || PeerLinkMessage::Tick);
         let (watcher, mut news) = (myself.clone(), state.arguments.inbound.subscribe_hello_changes());
         tokio::spawn(async move {
-            // Exits when this incarnation of the actor or the node stops.
+            // This task exits when the actor that spawned it or the node stops.
             while news.changed().await.is_ok() && watcher.cast(PeerLinkMessage::HelloChanged).is_ok() {}
         });
         Ok(state)
@@ -226,7 +226,7 @@ impl PeerLinkState {
         self.publish_report(None);
     }
 
-    /// Feeds one event to the link and executes the resulting effects.
+    /// Feeds one event to the link's state machine and executes the resulting effects.
     fn advance(&mut self, myself: &SelfRef<PeerLinkMessage>, event: Event) {
         assert!(self.effects.is_empty(), "effects must be executed before the next step");
         let mut effects = std::mem::take(&mut self.effects);
@@ -249,7 +249,7 @@ impl PeerLinkState {
             Effect::Send { header, payload } => env.peers.send(peer, Frame { header, payload }),
             Effect::ValidateHello { incarnation, hello } => {
                 let verdict = inbound.validate_hello(peer, hello);
-                // Fails only if this incarnation is stopping, when the result is no longer needed.
+                // Sending fails only if this actor is stopping, when the result is no longer needed.
                 let _ = myself.cast(PeerLinkMessage::HelloValidated { incarnation, verdict });
             }
             Effect::Raft(batch) => inbound.raft(peer, batch),
@@ -293,13 +293,13 @@ impl PeerLinkState {
         let Some((incarnation, answered)) = self.link.last_acknowledged_heartbeat() else { return };
         // The peer echoes the send time truncated to microseconds.
         for (_, reply) in self.probes.extract_if(.., |(request, _)| request.as_micros() <= answered.as_micros()) {
-            // The receiver may have stopped waiting and accepted the new connection.
+            // The probe's requester may have stopped waiting and accepted the new connection.
             let _ = reply.send(incarnation.boot);
         }
     }
 
-    /// Schedules a flush behind the messages already in the mailbox. Flushes are at least the linger delay apart, unless a full frame is
-    /// queued.
+    /// Schedules sending the queued messages, after the actor has handled its current mailbox. To batch messages, flushes are at least
+    /// `LINK_LINGER` apart, unless a full frame is queued.
     fn schedule_flush(&mut self, myself: &SelfRef<PeerLinkMessage>) {
         let queued = self.link.queued();
         if queued == 0 || self.flush == Flush::Queued || *self.link.state() != LinkState::Connected {
@@ -308,7 +308,7 @@ impl PeerLinkState {
         let since_flush = self.flushed.elapsed();
         if since_flush >= LINK_LINGER || (queued >= FRAME_BYTES_MAX && !self.link.is_starved()) {
             self.flush = Flush::Queued;
-            // Fails only if this incarnation is stopping, which discards the queue anyway.
+            // Sending fails only if this actor is stopping, which discards the queue anyway.
             let _ = myself.cast(PeerLinkMessage::Flush);
         } else if self.flush == Flush::None {
             self.flush = Flush::Later;

@@ -15,11 +15,11 @@ use tokio::sync::watch;
 use super::{PeerLinkMessage, PeerReport, PeerState};
 use crate::supervision::Address;
 
-/// The handles for one peer.
+/// The mailbox and status channel of the link to one peer.
 pub(super) struct PeerHandle {
-    /// The mailbox of its peer link actor.
+    /// The mailbox of the actor that runs the link to this peer.
     pub(super) link: Address<PeerLinkMessage>,
-    /// The status that the actor publishes.
+    /// The link status that the peer's link actor publishes.
     pub(super) report: watch::Sender<PeerReport>,
 }
 
@@ -47,7 +47,7 @@ impl PeerHandle {
     }
 }
 
-/// The peer set, as of the last applied index of the metadata group's Raft log.
+/// The other nodes that this node keeps links to, as of the last applied index of the metadata group's Raft log.
 #[derive(Default)]
 pub(crate) struct PeerSet {
     applied: Index,

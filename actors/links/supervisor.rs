@@ -19,7 +19,7 @@ use crate::supervision::{Actor, ActorError, ChildSpec, Children, SelfRef};
 pub enum LinksMessage {
     /// The cluster state or the discovered addresses changed, so the peer set must be updated.
     ClusterChanged,
-    /// The grace period for removed nodes has elapsed.
+    /// The delay before closing the links to removed nodes has elapsed.
     GracePeriodElapsed,
 }
 
@@ -42,7 +42,8 @@ pub struct LinksState {
     inbound: Arc<dyn Inbound>,
     cluster: watch::Receiver<Arc<ClusterState>>,
     myself: SelfRef<LinksMessage>,
-    /// Whether the grace period for a removed node is running. New peers are also added only after it ends.
+    /// Whether the link to a removed node is being kept open briefly, so that the node learns of its removal. New peers are added only
+    /// afterwards.
     in_grace_period: bool,
     children: Children,
 }
@@ -62,13 +63,13 @@ impl Actor for LinksActor {
             (myself.clone(), cluster.clone(), links.subscribe_discovered_peers());
         let (children, myself) = (Children::new(myself), myself.clone());
         let mut state = LinksState { links, env, inbound, cluster, myself, in_grace_period: false, children };
-        // The previous incarnation may have missed a node's removal.
+        // A node may have been removed while this actor was restarting.
         state.update_peers();
         for spec in state.links.specs(&state.env, &state.inbound).into_iter().chain(transport) {
             state.children.start(spec).await?;
         }
         tokio::spawn(async move {
-            // Exits when this incarnation of the actor stops or the cluster state channel closes.
+            // This task exits when the actor that spawned it stops or the cluster state channel closes.
             loop {
                 let changed = tokio::select! {
                     biased;
@@ -120,7 +121,7 @@ impl LinksState {
         for (node, name) in &change.removed {
             tracing::info!(%node, "removed a peer");
             self.children.remove(name, "the node was removed from the cluster");
-            // A peer link that is waiting to restart cannot report this itself.
+            // A peer link actor that is waiting to restart cannot report that it is closed.
             self.inbound.peer_state_changed(*node, PeerState::Closed);
         }
         change.any

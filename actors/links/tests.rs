@@ -31,7 +31,7 @@ pub(crate) fn add_node_command(node: NodeId, address: &str) -> ClusterCommand {
     ClusterCommand::AddNode { node, store: DataDirId(node.0.into()), address: address.to_owned(), zone: String::new() }
 }
 
-/// Returns the answer to a call that came over no link. Its response is discarded.
+/// Returns an RPC responder that is not connected to any link, so its response is discarded.
 pub(crate) fn detached_answer(tree: &TreeHandle) -> RpcResponder {
     RpcResponder::new(tree.register("peer-link-detached", None), LinkIncarnation::default(), 0)
 }

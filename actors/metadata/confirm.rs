@@ -17,12 +17,13 @@ use crate::context::NodeContext;
 use crate::messages::{ReadRefusal, ReplicaMessage};
 use crate::state::Confirmation;
 
-/// Runs one confirmation attempt at a time. Dropping it aborts the attempt.
+/// Checks with the metadata group's leader that this node's cluster state is current, one attempt at a time. Dropping it aborts the
+/// attempt.
 #[derive(Debug, Default)]
 pub(super) struct FreshnessConfirmer(Option<JoinHandle<()>>);
 
 impl FreshnessConfirmer {
-    /// Starts an attempt if one is due.
+    /// Starts checking that the local cluster state is current, if a check is due and none is running.
     pub(super) fn tick(&mut self, context: &NodeContext) {
         if self.0.as_ref().is_some_and(|attempt| !attempt.is_finished()) {
             return;

@@ -13,7 +13,7 @@ use millpond::id::{BootId, ClusterId, ClusterVersion, NodeId};
 
 use crate::state::{Announcement, UsageReport};
 
-/// The state needed to build this node's hello and to validate those of its peers.
+/// The state needed to build this node's handshake message (hello) and to validate those of its peers.
 #[derive(Debug)]
 pub struct Handshake {
     formation: Formation,
@@ -22,13 +22,13 @@ pub struct Handshake {
     wait_reason: Option<FormationWait>,
 }
 
-/// A decoded hello from a peer.
+/// A decoded handshake message (hello) from a peer.
 #[derive(Debug)]
 pub struct DecodedHello {
     pub hello: Hello,
     pub announced: Announcement,
     pub build: Build,
-    /// The bytes that the peer has admitted for rate-limited tenants.
+    /// The bytes that the peer has accepted from rate-limited tenants.
     pub usage: UsageReport,
 }
 
@@ -46,7 +46,7 @@ impl Handshake {
         Self { formation, boot, build, wait_reason: None }
     }
 
-    /// Sets or clears the reason why the node is waiting.
+    /// Sets or clears the reason why the node has not joined a cluster yet.
     #[must_use]
     pub fn with_wait_reason(self, wait_reason: Option<FormationWait>) -> Self {
         Self { wait_reason, ..self }
@@ -61,9 +61,7 @@ impl Handshake {
         self.wait_reason.as_ref()
     }
 
-    /// Encodes this node's hello.
-    ///
-    /// `cluster_version` is the cluster version. Builds that do not support it will be rejected.
+    /// Encodes this node's handshake message. Peers whose build does not support `cluster_version` will be rejected.
     pub fn encode_hello(
         &self,
         announced: &Announcement,
@@ -81,10 +79,11 @@ impl Handshake {
         bytes.into()
     }
 
-    /// Decodes a peer's hello. `cluster_version` is the cluster version, as in [`Handshake::encode_hello`].
+    /// Decodes a peer's handshake message.
     ///
     /// # Errors
-    /// Fails if the builds are incompatible, the bytes cannot be decoded, or the hello names a node other than `from`.
+    /// Fails if the peer's build is incompatible with this build or with `cluster_version`, the bytes cannot be decoded, or the message
+    /// names a node other than `from`.
     pub fn decode_hello(
         &self,
         from: NodeId,
@@ -151,7 +150,7 @@ mod tests {
             (NodeId(2), announced.clone(), next.clone())
         );
         assert!(received.hello.ages.is_some() && received.usage.is_empty());
-        // Older builds omit the generations.
+        // Older builds omit the data directory generations from their handshake.
         let generations = rmp_serde::to_vec(&millpond::cluster::Generations::default()).unwrap();
         let shorter = &hello[..hello.len() - generations.len()];
         let received = read(shorter).hello;
@@ -160,7 +159,7 @@ mod tests {
         let mut hello = handshake(2, Build { protocol: later, ..next })
             .encode_hello(&announced, &usage, ClusterVersion::FIRST)
             .to_vec();
-        // Simulate an unknown format after the build value.
+        // Simulate a handshake whose build description is readable but whose remainder is not.
         hello.truncate(hello.len() - generations.len() - 7);
         let refused =
             handshake(1, Build::default()).decode_hello(NodeId(2), &hello, ClusterVersion::FIRST).unwrap_err();

@@ -12,8 +12,8 @@ use crate::supervision::ActorError;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StoredIdentity {
     pub identity: NodeIdentity,
-    /// The latest incarnation. The next one is always higher, even if the clock went backwards, because peers drop messages from earlier
-    /// incarnations.
+    /// Identifies the node's latest process start. The next value is always higher, even if the clock went backwards, because peers drop
+    /// messages from earlier runs.
     pub boot: BootId,
 }
 
@@ -30,29 +30,30 @@ impl StoredIdentity {
     }
 }
 
-/// The generations of data directories as persisted in the registry.
+/// The persisted counters with which a node detects that its data directory was restored from an older copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredGenerations {
     /// The generation of this data directory and the last known generations of its peers.
     pub ages: Generations,
-    /// The newest WAL generation at the start of this incarnation. The WAL never falls below it.
+    /// The newest WAL generation when this process started. The WAL never falls below it.
     pub log: u64,
 }
 
 impl StoredGenerations {
-    /// Reads the generations, or returns the default if only older builds have used the directory. Blocks on disk I/O.
+    /// Reads the data directory's generation counters, or returns the default if only older builds have used the directory. Blocks on disk
+    /// I/O.
     pub fn read(registry: &mut Registry) -> Result<Self, ActorError> {
         let Some(stored) = registry.generations()? else { return Ok(Self::default()) };
         Ok(rmp_serde::from_slice(&stored)?)
     }
 
-    /// Writes the generations and blocks until they are durable.
+    /// Writes the data directory's generation counters and blocks until they are durable.
     pub fn write(&self, registry: &mut Registry) -> Result<(), ActorError> {
         Ok(registry.set_generations(&rmp_serde::to_vec(self)?)?)
     }
 }
 
-/// Updates the stored generations and blocks until they are durable.
+/// Updates the generation counters in the registry and blocks until they are durable.
 pub(super) fn record_generations(registry: &mut Registry, generations: Generations) -> Result<Generations, String> {
     let stored = StoredGenerations::read(registry).map_err(|error| error.to_string())?;
     let stored = StoredGenerations { ages: generations, ..stored };

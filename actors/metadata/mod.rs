@@ -54,7 +54,7 @@ use crate::supervision::{Actor, ActorError, Children, SelfRef};
 
 #[derive(Debug)]
 pub enum MetadataMessage {
-    /// A peer sent a hello.
+    /// A peer sent its handshake message.
     PeerHello(Hello),
     /// A peer disconnected.
     PeerDisconnected(NodeId),
@@ -62,13 +62,13 @@ pub enum MetadataMessage {
     ClusterChanged,
     /// The result of persisting the cluster formation.
     FormationPersisted(Result<JoinRecord, String>),
-    /// The result of persisting the generations.
+    /// The result of persisting the generation counters, which detect a data directory restored from an older copy.
     GenerationsPersisted(Result<Generations, String>),
-    /// The result of marking the data directory for quarantine. `Ok` holds the reason for the quarantine.
+    /// The result of marking the data directory as a stale copy, to be moved aside at the next start. `Ok` holds the reason.
     QuarantinePersisted(Result<String, String>),
     /// Another process with this node's id is running at this address.
     DuplicateProcess(String),
-    /// Triggers periodic work, such as proposing the first entry.
+    /// Triggers periodic work, such as proposing the command that forms the cluster.
     Tick,
 }
 
@@ -79,7 +79,7 @@ pub struct MetadataSupervisor;
 #[derive(Clone, Debug)]
 pub struct MetadataArguments {
     pub context: NodeContext,
-    /// Persists the node identity.
+    /// The node's on-disk registry, in which the node identity is persisted.
     pub registry: SharedRegistry,
     /// Publishes this node's handshake state.
     pub greeting: watch::Sender<Arc<Handshake>>,
@@ -87,7 +87,7 @@ pub struct MetadataArguments {
 
 #[derive(Debug)]
 pub struct MetadataState {
-    /// The initial cluster version, if this node proposed the first entry.
+    /// The cluster version that the new cluster should start at, if this node proposed the command that forms it.
     initial_version: ClusterVersion,
     /// The number of ticks spent waiting for the founding nodes to report the newest cluster version they support.
     version_wait_ticks: u32,
@@ -97,9 +97,9 @@ pub struct MetadataState {
     phase: FormationPhase,
     /// The membership in the last published handshake state.
     published: BTreeMap<NodeId, MembershipEntry>,
-    /// The generations in the registry, and the time of the last write.
+    /// The data directory generation counters as last persisted, and the time of that write.
     stored: (Generations, Instant),
-    /// Whether a write of the generations is in progress.
+    /// Whether the generation counters are being written to disk.
     storing: bool,
     confirmer: FreshnessConfirmer,
     children: Children,
@@ -107,7 +107,7 @@ pub struct MetadataState {
 
 #[derive(Debug)]
 enum FormationPhase {
-    /// Holds the last logged reason for waiting, initially `None`.
+    /// The node has not joined a cluster yet. Holds the last logged reason for waiting, initially `None`.
     Waiting(Option<FormationWait>),
     Persisting,
     Formed(JoinRecord),
@@ -132,7 +132,7 @@ impl Actor for MetadataSupervisor {
         drop(myself.cast_every(limits::FORMATION_TICK, || MetadataMessage::Tick));
         let (watcher, mut cluster) = (myself.clone(), arguments.context.state.cluster().subscribe());
         tokio::spawn(async move {
-            // Exits when this incarnation of the actor stops or the shared node state is dropped.
+            // This task exits when the actor that spawned it stops or the shared node state is dropped.
             while watcher.cast(MetadataMessage::ClusterChanged).is_ok() && cluster.changed().await.is_ok() {}
         });
         let (watcher, mut twin) = (myself.clone(), arguments.context.links.subscribe_duplicate_process());
@@ -170,7 +170,7 @@ impl Actor for MetadataSupervisor {
     ) -> Result<(), ActorError> {
         match message {
             MetadataMessage::PeerHello(hello) => {
-                // A rejected peer still counts: its hello may show that this node has the wrong data directory.
+                // Use the handshake even if the peer is rejected: it may show that this node has the wrong data directory.
                 let _ = state.formation.on_hello(hello);
                 state.decide();
                 state.maintain_generations();
@@ -220,7 +220,7 @@ impl MetadataState {
         let unchanged = self.formation.membership().is_some_and(|membership| membership.nodes == self.published);
         match &self.phase {
             FormationPhase::Persisting => return,
-            // Peers repeat the same hello every few seconds.
+            // Nothing to do. Peers repeat an unchanged handshake message every few seconds.
             FormationPhase::Formed(_) if unchanged && !self.formation.must_stop() => return,
             FormationPhase::Waiting(_) | FormationPhase::Formed(_) => {}
         }
@@ -259,7 +259,7 @@ impl MetadataState {
         self.publish();
     }
 
-    /// Publishes the state that is used to build this node's hello and to validate those of its peers.
+    /// Publishes the state that is used to build this node's handshake message and to validate those of its peers.
     fn publish(&self) {
         let waits = if let FormationPhase::Waiting(waits) = &self.phase { waits.clone() } else { None };
         let (formation, context) = (self.formation.clone(), &self.arguments.context);
@@ -271,7 +271,7 @@ impl MetadataState {
         let context = &self.arguments.context;
         let others = context.config.cluster.nodes.iter().filter(|member| member.id != context.env.node).count();
         let alone = missing.len() == others;
-        // For example a DNS failure, a refused connection or a cookie mismatch.
+        // Why a node is not connected, for example a DNS failure, a refused connection or a cookie mismatch.
         let unconnected = |node: NodeId| context.links.watch(node)?.borrow().connection.clone();
         let missing = missing.iter().map(|node| match unconnected(*node) {
             Some(why) => format!("node {node} ({why})"),
@@ -321,14 +321,14 @@ impl MetadataState {
                 let myself = myself.clone();
                 move || drop(myself.cast(message(Err("the registry write panicked".to_owned()))))
             });
-            // If the actor has stopped, its next incarnation rereads the registry.
+            // If the actor has stopped, it rereads the registry when it restarts.
             let _ = myself.cast(message(write()));
         };
         self.arguments.context.env.blocking.run(Pool::Work, Box::new(work));
     }
 
-    /// Increments and persists the generation of the data directory periodically, and sooner if a peer restart is not yet on disk. Does
-    /// nothing on a node without peers.
+    /// Periodically increments and persists the data directory's generation counter, which lets peers detect a restore from an older copy.
+    /// Writes sooner if a peer's restart is not yet on disk. Does nothing on a node without peers.
     fn maintain_generations(&mut self) {
         let (stored, since) = &self.stored;
         let generations = self.formation.generations();
@@ -385,7 +385,8 @@ impl MetadataState {
         self.children.add(scrubber_spec(context, ShardId::METADATA, &dir));
     }
 
-    /// Proposes the first entry and the initial cluster version until they are applied.
+    /// On the leader of the metadata group, proposes the commands that form the cluster and set its initial version, until they are
+    /// applied.
     fn tick(&mut self) {
         if matches!(self.phase, FormationPhase::Waiting(_)) {
             // The reason why a node is not connected may have changed.
@@ -398,7 +399,8 @@ impl MetadataState {
         let cluster = node_state.cluster().borrow().clone();
         let mut commands = Vec::new();
         if cluster.id().is_none() {
-            // All founding nodes were connected a moment ago. One that has died since must not block the others.
+            // Wait only briefly for the founding nodes to report their versions: one that has died since the formation must not block the
+            // others.
             let first = ClusterState::initial_version(formed, &node_state.peers().supported_versions());
             if first.is_none() && self.version_wait_ticks < limits::FOUNDERS_WAIT_TICKS {
                 self.version_wait_ticks += 1;

@@ -21,7 +21,7 @@ use crate::messages::ReplicaMessage;
 use crate::messages::append::{AppendOutcome, AppendReply, MetadataOutcome};
 use crate::state::LEADER_POLL;
 
-/// The error of a proposal that had no effect or whose outcome is unknown.
+/// The error of a command proposed to the metadata group: either it had no effect, or its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// No leader is known. Nothing was proposed.
@@ -94,7 +94,7 @@ async fn attempt(context: &NodeContext, payload: &Bytes, deadline: Instant) -> P
     }
 }
 
-/// Proposes to the local replica.
+/// Proposes a command to this node's replica of the metadata group.
 async fn propose_locally(context: &NodeContext, payload: Bytes, deadline: Instant) -> AppendOutcome {
     let (reply, answer) = oneshot::channel();
     let reply = AppendReply::caller(reply);
@@ -141,7 +141,7 @@ fn classify_call_error(node: NodeId, error: CallError) -> ProposeAttempt {
 
 /// Handles a command forwarded by another node.
 pub fn serve(context: &NodeContext, body: Bytes, answer: RpcResponder) {
-    // Reject it before proposing: a committed command that cannot be decoded would stop every node.
+    // Reject a malformed command before proposing it: a committed command that cannot be decoded would stop every node.
     if let Err(error) = ClusterCommand::decode(&body) {
         answer.send(Err(Fault::application(error.to_string().into())));
         return;

@@ -29,18 +29,18 @@ use super::stream::PeerStream;
 use crate::supervision::{Actor, ActorError, SelfRef};
 use crate::tls::{self, MaybeTlsStream, Tls};
 
-/// A message to the connector.
+/// A message to the actor that opens and accepts connections to other nodes.
 #[derive(Debug)]
 pub(super) enum ConnectorMessage {
-    /// A peer's gateway became reachable.
+    /// A peer became reachable.
     Up(NodeId),
-    /// A peer's gateway became unreachable.
+    /// A peer became unreachable.
     Down(NodeId),
-    /// A peer asks to be dialled.
+    /// A peer with a higher node ID asks this node to connect to it.
     DialRequested(NodeId),
-    /// The backoff before the next attempt has elapsed.
+    /// The backoff before the next connection attempt has elapsed.
     Retry(NodeId),
-    /// An attempt finished. A successful dial yields the connection, and a knock yields `None`.
+    /// A connection attempt finished. Holds the new connection, or `None` if this node only asked the peer to connect back.
     AttemptFinished(NodeId, Result<Option<MaybeTlsStream<TcpStream>>, DialError>),
     /// A peer was added, was removed, or changed its address.
     PeersChanged,
@@ -51,13 +51,13 @@ pub(super) enum ConnectorMessage {
 pub(super) enum DialError {
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// Connecting or exchanging the preamble timed out.
+    /// Connecting or exchanging the first identification message (the preamble) timed out.
     #[error("no response within {DIAL_DEADLINE:?}")]
     Timeout,
     /// The TLS handshake failed.
     #[error("TLS: {0}")]
     Tls(String),
-    /// The peer rejected the preamble.
+    /// The peer rejected the connection after this node identified itself.
     #[error("connection rejected: {0}")]
     Rejected(Box<str>),
     /// The peer is already connected to another process with this node's ID.
@@ -72,7 +72,7 @@ pub(super) struct ConnectorActor;
 struct DialState {
     address: String,
     connected: bool,
-    /// Whether a dial or knock is in progress.
+    /// Whether a connection attempt to this peer is in progress.
     trying: bool,
     /// Whether an outgoing connection is in its session handshake.
     handshaking: bool,
@@ -167,7 +167,8 @@ impl ConnectorState {
         self.schedule_retry(myself, node, None);
     }
 
-    /// Ignores knocks during a handshake, because a process that resumes from a pause finds many of them queued.
+    /// Handles a peer's request to be dialled. Ignores it during a handshake, because a process that resumes from a pause finds many such
+    /// requests queued.
     fn dial_requested(&mut self, myself: &SelfRef<ConnectorMessage>, node: NodeId) {
         if self.peers.get(&node).is_some_and(|peer| !peer.handshaking) {
             self.attempt(myself, node);
@@ -244,7 +245,8 @@ impl ConnectorState {
     }
 }
 
-/// Connects to a peer and sends the preamble. Returns the connection if this node has the lower ID; otherwise this is a knock.
+/// Connects to a peer and identifies this node. Returns the connection if this node has the lower ID. Otherwise the connection only asks
+/// the peer to dial back, and this returns `None`.
 async fn dial(
     shared: &TransportShared,
     peer: NodeId,
@@ -260,7 +262,8 @@ async fn dial(
     let verdict = wire.read_u8().await.map_err(to_dial_error);
     if let Some(reason) = RejectReason::from_code(verdict?) {
         return Err(match DuplicateProcess::read(&mut wire).await {
-            // A delayed knock can arrive after this process has connected, so the reported duplicate may be this process itself.
+            // A delayed dial-back request can arrive after this process has connected, so the reported duplicate may be this process
+            // itself.
             Ok(twin) if twin.boot != config.boot => DialError::DuplicateProcess(twin.address),
             Ok(_) | Err(_) => DialError::Rejected(reason.to_string().into()),
         });
@@ -357,7 +360,8 @@ async fn negotiate_tls(
     Ok(if tls.node_mode() == TlsMode::Only { Err(stream) } else { Ok(MaybeTlsStream::Plain(stream)) })
 }
 
-/// Reads and validates the preamble of an incoming connection, then accepts it or responds with a rejection code.
+/// Reads and validates the first message of an incoming connection, which identifies the sender, then accepts the connection or responds
+/// with a rejection code.
 async fn handle_incoming(
     stream: TcpStream,
     shared: &TransportShared,
@@ -398,7 +402,7 @@ async fn reject(mut wire: MaybeTlsStream<TcpStream>, reason: RejectReason) -> Re
     Ok(())
 }
 
-/// Checks that the peer's certificate, if any, matches the node ID in the preamble.
+/// Checks that the peer's certificate, if any, matches the node ID that the peer claims.
 fn verify_certificate_name(
     shared: &TransportShared,
     wire: &MaybeTlsStream<TcpStream>,

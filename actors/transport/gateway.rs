@@ -12,10 +12,10 @@ use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, SpawnErr};
 use crate::env::Frame;
 use crate::links::Links;
 
-/// The process group of all gateways.
+/// The name of the ractor process group through which nodes discover each other's gateway actors.
 pub(super) const GROUP: &str = "millpond-gateways";
 
-/// A message to a gateway.
+/// A message to the gateway actor, which receives all frames from other nodes.
 #[derive(Debug)]
 pub(super) enum GatewayMessage {
     Frame(Frame),

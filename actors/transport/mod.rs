@@ -58,11 +58,11 @@ const PEER_REMOVED: &str = "the node is no longer a peer";
 #[derive(Clone, Debug)]
 pub struct TransportConfig {
     pub node: NodeId,
-    /// The boot number of this process.
+    /// Identifies this run of the node's process. It changes on every restart.
     pub boot: BootId,
     /// The cluster name. Nodes of other clusters are rejected.
     pub cluster: String,
-    /// Must be the same on all nodes of the cluster.
+    /// The shared value for the connection handshake. Must be the same on all nodes of the cluster.
     pub cookie: String,
     pub listen: SocketAddr,
     /// Provides jitter for the reconnect backoff.
@@ -70,7 +70,7 @@ pub struct TransportConfig {
     pub tls: Option<Tls>,
 }
 
-/// The session and remote gateway through which a peer is reached.
+/// The connection to a peer, and the peer's gateway actor, which receives the frames sent over it.
 #[derive(Clone, Debug)]
 struct PeerRoute {
     session: ActorRef<NodeSessionMessage>,
@@ -133,14 +133,14 @@ impl PeerLink for TransportShared {
     }
 
     fn reconnect(&self, peer: NodeId) {
-        // Keep a connection that is newer than the suspicion timeout: it has already replaced the silent one.
+        // Keep a connection that was opened within the failure detection timeout: it has already replaced the unresponsive one.
         if let Some(route) = self.route(peer).filter(|route| route.since.elapsed() > LINK_SUSPECT_AFTER) {
             route.session.stop(Some("the peer is not responding".to_owned()));
         }
     }
 }
 
-/// The transport of one node.
+/// The TCP transport that carries frames between this node and its peers.
 #[derive(Debug)]
 pub struct Transport {
     shared: Arc<TransportShared>,
@@ -162,7 +162,7 @@ impl Transport {
         Self { shared: Arc::new(shared), connector, tree: tree.clone() }
     }
 
-    /// Returns the frame sender for `Env`.
+    /// Returns the handle through which peer links send frames.
     pub fn peers(&self) -> Arc<dyn PeerLink> {
         Arc::clone(&self.shared) as Arc<dyn PeerLink>
     }

@@ -23,7 +23,7 @@ pub(super) const PREAMBLE_BYTES: usize = 30;
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ConnectionPurpose {
-    /// Opens a session.
+    /// The connection will carry the traffic between the two nodes.
     Session,
     /// Asks the other node to dial back and open a session.
     Knock,
@@ -41,7 +41,7 @@ pub(super) struct Preamble {
 /// The reason a connection was rejected. The error messages are worded for the rejected node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub(super) enum RejectReason {
-    /// The preamble is malformed or has an unsupported version.
+    /// The connection's first message is malformed or has an unsupported version.
     #[error("the peer uses an incompatible protocol version")]
     Version = 1,
     #[error("a different node is listening at this address")]
@@ -51,7 +51,7 @@ pub(super) enum RejectReason {
     /// The connecting node is not, or not yet, in the receiver's peer set.
     #[error("the peer does not know this node")]
     UnknownNode = 4,
-    /// The node with the higher ID dialled, or the one with the lower ID knocked.
+    /// The node with the higher ID tried to open a session, or the one with the lower ID asked to be dialled.
     #[error("the peer expects the connection in the opposite direction")]
     WrongDirection = 5,
     /// A plaintext connection to a node that requires TLS.
@@ -108,7 +108,7 @@ impl DuplicateProcess {
         [&[RejectReason::UnknownNode as u8][..], &self.boot.0.to_le_bytes(), &[length], address].concat()
     }
 
-    /// Reads the details that follow the response byte.
+    /// Reads the duplicate process's boot number and address, which follow the rejection code.
     pub(super) async fn read(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
         let boot = BootId(from.read_u64_le().await?);
         let mut address = vec![0; usize::from(from.read_u8().await?)];
@@ -117,7 +117,7 @@ impl DuplicateProcess {
     }
 }
 
-/// Hashes a cluster name for the preamble.
+/// Hashes a cluster name for the first message of a connection.
 pub(super) fn cluster_name_hash(name: &str) -> u64 {
     xxh3_64(name.as_bytes())
 }

@@ -74,7 +74,7 @@ struct PeerSession {
     actor: ActorRef<NodeSessionMessage>,
     /// Distinguishes this session's remote actors from those of other sessions.
     number: u64,
-    /// The node ID from the preamble.
+    /// The node ID that the peer claimed when it opened the connection.
     peer: NodeId,
     address: String,
     boot: Option<BootId>,
@@ -105,7 +105,7 @@ impl Actor for SessionsActor {
         arguments: SessionsArguments,
     ) -> Result<SessionsState, ActorProcessingErr> {
         ractor::pg::monitor(GROUP.to_owned(), myself.get_cell());
-        // The previous incarnation's sessions stopped with it.
+        // If this actor was restarted, its earlier sessions stopped with it, so clear their routes.
         arguments.shared.routes.write().unwrap_or_else(PoisonError::into_inner).clear();
         for peer in arguments.shared.links.subscribe_peers().borrow().addresses().into_keys() {
             let _ = arguments.connector.cast(ConnectorMessage::Down(peer));
@@ -207,7 +207,7 @@ impl SessionsState {
         }
     }
 
-    /// Checks that the name in the handshake matches the node ID from the preamble.
+    /// Checks that the name in the session handshake matches the node ID that the peer claimed when it opened the connection.
     fn check_peer_name(&mut self, id: ActorId, name: &str) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
         match parse_name(name) {
@@ -220,7 +220,7 @@ impl SessionsState {
         }
     }
 
-    /// Returns true if the named node is a peer and no newer incarnation of it is connected.
+    /// Returns true if the named node is a peer and no more recently started process of that node is connected.
     fn may_connect(&self, name: &str) -> bool {
         let Some((node, boot)) = parse_name(name) else { return false };
         let newer = self.sessions.values().any(|session| {
@@ -250,7 +250,7 @@ impl SessionsState {
         self.add_gateways(&gateways);
     }
 
-    /// Publishes a route for each new remote gateway whose session is ready.
+    /// Records how to reach each newly discovered gateway actor of a peer whose session is ready.
     fn add_gateways(&mut self, gateways: &[ActorCell]) {
         for gateway in gateways {
             let session =
@@ -267,7 +267,7 @@ impl SessionsState {
             }
             tracing::info!(peer = %session.peer, session = session.number, "connected");
             shared.links.connection_opened(session.peer);
-            // Safe to lose: the connector reads the routes when it starts.
+            // This message may be lost: a restarted connector actor reads the routes anyway.
             let _ = self.arguments.connector.cast(ConnectorMessage::Up(session.peer));
         }
     }
@@ -289,7 +289,7 @@ impl SessionsState {
             // The other session either replaces this one or reports the peer as down when it ends.
             return;
         }
-        // Safe to lose: the connector reads the routes when it starts.
+        // This message may be lost: a restarted connector actor reads the routes anyway.
         let _ = connector.cast(ConnectorMessage::Down(session.peer));
     }
 }

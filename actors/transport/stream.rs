@@ -17,7 +17,7 @@ use crate::tls::MaybeTlsStream;
 
 const READ_BUFFER_BYTES: usize = 128 << 10;
 
-/// An established connection and the node ID from its preamble.
+/// An established connection to a peer, with the peer's node ID.
 pub(super) struct PeerStream {
     wire: MaybeTlsStream<TcpStream>,
     peer: NodeId,

@@ -20,7 +20,7 @@ fn checked_increment(number: u64) -> Result<u64, CommandError> {
 }
 
 impl ClusterState {
-    /// Applies a command and asserts that it rolled nothing back.
+    /// Applies a command and asserts that it decreased no id counter, epoch or version and deleted no member or shard.
     ///
     /// Snapshots are not validated, so these assertions must hold whatever the state was before the command.
     pub(super) fn execute(&mut self, command: ClusterCommand) -> Outcome {
@@ -183,7 +183,8 @@ impl ClusterState {
     fn check_target(&self, placement: &Placement, node: NodeId, remove: Option<NodeId>) -> Result<(), CommandError> {
         self.require_active(node)?;
         if let Some(replica) = placement.replicas.get(&node) {
-            // A node never holds two replicas of a shard, so the existing one must be lost and leaving.
+            // A node never holds two replicas of a shard, so its existing replica must be one that was lost with its data directory and
+            // that this move removes.
             if remove != Some(node) || !self.lost.contains(replica) {
                 return Err(CommandError::ReplicaExists { shard: placement.shard, node });
             }
@@ -197,7 +198,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Returns the replica that will become a voter on `node`. For the metadata group, this is the node's existing observer.
+    /// Returns the replica that a move will make a voter on `node`. For the metadata group, this is the node's existing non-voting replica.
     fn new_replica_location(&self, shard: ShardId, node: NodeId) -> Result<ReplicaLocation, CommandError> {
         let observer = self.observers.get(&node).copied().filter(|_| shard == ShardId::METADATA);
         let replica = match observer {
@@ -353,7 +354,7 @@ impl ClusterState {
         let leaving: BTreeSet<ReplicaId> = voters.chain(joining.map(|location| location.replica)).collect();
         let lost = leaving.difference(&self.lost).count();
         let observer = ReplicaId(checked_increment(self.replica_ids.highest().0)?);
-        // Invalidate any plan that was based on these replicas.
+        // Increment the shard map epoch to invalidate any planned move that relied on the lost replicas.
         let epoch = if lost > 0 { Epoch(checked_increment(self.shards.epoch.0)?) } else { self.shards.epoch };
         self.replica_ids = ReplicaIdAllocator::after(observer);
         self.observers.insert(node, observer);

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterError, ClusterMember, decode, encode};
 
-/// A change to the replicated state. Add new variants at the end.
+/// A change to the cluster state, which the metadata group replicates. Add new variants at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClusterCommand {
     /// Sets the cluster id and the initial members. This is the first command, and is identical on every node that proposes it.
@@ -22,14 +22,14 @@ pub enum ClusterCommand {
         /// The highest replica id used by the metadata group itself.
         highest_replica: ReplicaId,
     },
-    /// Places the shards of a new cluster. Applies only once; later changes are moves.
+    /// Assigns the shard replicas of a new cluster to nodes. Applies only once; later changes are replica moves.
     PlaceShards {
         /// The shard map, whose epoch must be the current epoch plus one.
         map: ShardMap,
     },
-    /// Starts a move and assigns an id to the joining replica.
+    /// Starts a move, which adds, removes or replaces one replica of a Raft group. Assigns an id to the new replica.
     BeginMove {
-        /// The shard, or the metadata group.
+        /// The Raft group whose replica moves: a shard, or the metadata group.
         shard: ShardId,
         /// The node that gains a replica.
         add: Option<NodeId>,
@@ -41,17 +41,17 @@ pub enum ClusterCommand {
     },
     /// Finishes a move whose Raft membership change is complete, and updates the placement.
     EndMove { id: MoveId },
-    /// Cancels an unconfirmed move and discards its joining replica.
+    /// Cancels a replica move that has not been allowed to change the group's voters yet, and discards its new replica.
     CancelMove { id: MoveId },
     /// Adds a node to the cluster.
     AddNode {
-        /// An id that has never been used.
+        /// The new node's id, which must never have been used.
         node: NodeId,
         /// The id of the node's data directory.
         store: DataDirId,
         /// The address that peers connect to.
         address: String,
-        /// Empty if the node has no zone.
+        /// The node's failure domain, or empty if it has none.
         zone: String,
     },
     /// Starts moving all replicas off a node.
@@ -68,12 +68,12 @@ pub enum ClusterCommand {
     },
     /// Sets the replication factor of all shards.
     SetReplication {
-        /// 1, 3 or 5.
+        /// The new replication factor: 1, 3 or 5.
         copies: u32,
     },
-    /// Records that the joining replica has caught up. The group may then change its voters, and the move can no longer be cancelled.
+    /// Records that a move's new replica has caught up. The Raft group may then change its voters, and the move can no longer be cancelled.
     ConfirmMove { id: MoveId },
-    /// Extends a confirmed removal to a dead replica that would otherwise block it.
+    /// Makes a confirmed replica removal also remove a dead replica, because the remaining voters would otherwise have no live majority.
     WidenMove {
         id: MoveId,
         /// The node of the dead replica.
@@ -92,7 +92,7 @@ pub enum ClusterCommand {
     /// Sets the limits of a tenant.
     SetTenant {
         tenant: String,
-        /// `None` restores the defaults.
+        /// The tenant's new limits. `None` restores the defaults.
         limits: Option<TenantLimits>,
     },
 }
@@ -137,33 +137,32 @@ pub enum CommandOutcome {
     Nothing,
     /// The cluster was formed.
     Formed { cluster: ClusterId },
-    /// The shards were placed.
+    /// The shard replicas of a new cluster were assigned to nodes.
     Placed {
         /// The epoch of the new shard map.
         epoch: Epoch,
     },
-    /// A move started.
+    /// A replica move started.
     MoveStarted {
         /// The move, including the id of the joining replica.
         begun: Move,
     },
-    /// A move finished.
+    /// A replica move finished.
     MoveEnded {
         ended: Move,
         /// The epoch of the new shard map.
         epoch: Epoch,
     },
-    /// A move was confirmed, so its group may change its voters.
+    /// A replica move was confirmed, so its Raft group may change its voters.
     Confirmed { confirmed: Move },
-    /// A removal was extended to a second replica.
+    /// A move that removes a replica was extended to also remove a second, dead one.
     RemovalExtended { widened: Move },
-    /// A move was cancelled.
+    /// A replica move was cancelled.
     Cancelled { cancelled: Move },
     /// A node was added or its membership state changed.
     NodeChanged { node: NodeId, state: MemberState },
     /// A node's data directory was replaced.
     DataDirReplaced {
-        /// The node.
         node: NodeId,
         /// The number of voting or joining replicas lost with the old directory.
         lost: usize,
@@ -194,10 +193,10 @@ pub enum CommandError {
     NotPlaced,
     #[error("the shards are already placed (shard map epoch {epoch})")]
     AlreadyPlaced { epoch: Epoch },
-    /// The first shard map does not have the next epoch.
+    /// The initial shard map's epoch is not the current epoch plus one.
     #[error("shard map epoch {theirs} does not follow the current epoch {ours}")]
     UnexpectedEpoch { ours: Epoch, theirs: Epoch },
-    #[error("the shard map is invalid")]
+    #[error("the proposed assignment of shard replicas to nodes is invalid")]
     InvalidMap(#[from] PlacementError),
     #[error("node {node} is not a member of the cluster")]
     NotMember { node: NodeId },
@@ -230,7 +229,7 @@ pub enum CommandError {
     TooManyReplicas { shard: ShardId, replicas: usize },
     #[error("move {id} is not in progress")]
     NoMove { id: MoveId },
-    /// The group's voters may already have changed.
+    /// The move cannot be cancelled, because its Raft group's voters may already have changed.
     #[error("move {id} is confirmed and can no longer be cancelled")]
     AlreadyConfirmed { id: MoveId },
     #[error(
@@ -239,7 +238,7 @@ pub enum CommandError {
     CannotExtendRemoval { id: MoveId },
     #[error("invalid node id {node}: must be between 1 and {}", u32::MAX)]
     InvalidNodeId { node: NodeId },
-    /// The id belongs to a current or removed member.
+    /// The node id belongs to a current or removed member.
     #[error("node id {node} is already taken ({state}); give the new node an id that has never been used")]
     NodeIdTaken { node: NodeId, state: MemberState },
     /// The data directory belongs to a current or removed member.
@@ -293,7 +292,7 @@ pub enum CommandError {
     InvalidTenant { tenant: String },
     #[error("the cluster can store at most {most} {what}")]
     TooManyAccessEntries { what: &'static str, most: usize },
-    /// An id or the epoch would overflow.
+    /// A replica id, a move id or the shard map epoch would overflow.
     #[error("replica ids, move ids or shard map epochs are exhausted")]
     IdsExhausted,
 }
@@ -301,7 +300,7 @@ pub enum CommandError {
 impl CommandError {
     pub fn class(&self) -> ErrorClass {
         match self {
-            // These may succeed once the state has changed.
+            // Commands rejected for these reasons may succeed once the cluster state has changed.
             Self::NotFormed
             | Self::NotPlaced
             | Self::UnexpectedEpoch { .. }

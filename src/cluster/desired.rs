@@ -9,14 +9,14 @@ use millpond_placement::{MemberState, Move, Placement, ReplicaLocation, ShardMap
 
 use super::{ClusterState, Membership, MembershipEntry};
 
-/// A replica that a node must run for a group.
+/// A replica that a node must run, and its role in its Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaAssignment {
     /// A voting replica.
     Voter(ReplicaId),
-    /// A replica that will become a voter. It starts with an empty Raft log, unless it was an observer.
+    /// A replica that will become a voter. It starts with an empty Raft log, unless it was already a learner of the metadata group.
     Joining(ReplicaId),
-    /// A replica that must run until its move ends, and is then stopped and deleted.
+    /// A replica that is being removed. It must run until the removal finishes, and is then stopped and deleted.
     Leaving(ReplicaId),
     /// A non-voting replica of the metadata group.
     Observer(ReplicaId),
@@ -59,13 +59,13 @@ impl ClusterState {
         map
     }
 
-    /// Returns the placement of every group. The metadata group comes last, and is empty before the cluster is formed.
+    /// Returns the voting replicas of every Raft group. The metadata group comes last, and is empty before the cluster is formed.
     pub(super) fn groups(&self) -> impl Iterator<Item = &Placement> {
         self.shards.shards.iter().chain([&self.metadata])
     }
 
-    /// Returns the replicas that a node must run, by group. Returns none if `store` is not the node's registered data directory, because
-    /// the replicas in such a directory count as lost.
+    /// Returns the replicas that a node must run, by Raft group. Returns none if `data_dir` is not the node's registered data directory,
+    /// because the replicas in such a directory count as lost.
     pub fn assignments(&self, node: NodeId, data_dir: DataDirId) -> BTreeMap<ShardId, ReplicaAssignment> {
         let known = self.members.get(&node);
         if known.is_none_or(|member| member.store != data_dir || member.state == MemberState::Removed) {
@@ -100,8 +100,8 @@ impl ClusterState {
         assignments
     }
 
-    /// Returns the node of each replica of a group, including joining replicas and observers. Omits lost replicas, which cannot receive
-    /// messages.
+    /// Returns the node of each replica of a Raft group, including non-voting replicas. Omits replicas whose data directory is lost, which
+    /// cannot receive messages.
     pub fn replica_locations(&self, shard: ShardId) -> BTreeMap<ReplicaId, NodeId> {
         let voters = self.placement(shard).into_iter().flat_map(|placement| &placement.replicas);
         let observers = self.observers.iter().filter(|_| shard == ShardId::METADATA);
@@ -132,8 +132,8 @@ impl ClusterState {
         })
     }
 
-    /// Returns the voters and observers of the metadata group after a move. A removed voter that is not lost becomes an observer, because
-    /// every node must follow the group.
+    /// Returns the voters and observers (learners) of the metadata group after a replica move. A removed voter whose data directory still
+    /// exists becomes an observer, because every node must follow the group.
     pub(super) fn metadata_after(&self, active_move: &Move) -> (Placement, BTreeMap<NodeId, ReplicaId>) {
         let mut observers = self.observers.clone();
         if let Some(joining) = active_move.add {
@@ -155,7 +155,8 @@ impl ClusterState {
         self.identity?;
         let present = self.members.iter().filter(|(_, member)| member.state != MemberState::Removed);
         let enrolled = present.filter_map(|(node, member)| {
-            // If a voter was lost with its data directory, the node's current replica is the new observer.
+            // If a node's voter was lost with its data directory, its current replica is the learner that was created for the new
+            // directory.
             let replica = self.observers.get(node).or_else(|| self.metadata.replicas.get(node))?;
             Some((*node, MembershipEntry { store: member.store, replica: *replica, address: member.address.clone() }))
         });

@@ -38,7 +38,7 @@ pub use formation::{
 pub use reconcile::{GroupView, MembershipStep};
 pub use version::UpgradeStatus;
 
-/// The range of encoding versions that this build reads.
+/// The oldest and newest encoding versions of commands and snapshots that this build reads.
 const OLDEST: u8 = ClusterVersion::FIRST.encoding();
 const NEWEST: u8 = ClusterVersion::NEWEST.encoding();
 
@@ -50,7 +50,7 @@ pub struct ClusterMember {
     /// The address that peers connect to.
     pub address: String,
     pub state: MemberState,
-    /// Nodes without a zone share the empty zone.
+    /// The node's failure domain. Nodes without a zone share the empty zone.
     pub zone: String,
 }
 
@@ -77,15 +77,15 @@ pub struct ClusterState {
     metadata: Placement,
     /// The non-voting replicas of the metadata group.
     observers: BTreeMap<NodeId, ReplicaId>,
-    /// The moves in progress, at most one per group.
+    /// The replica moves in progress, at most one per Raft group.
     moves: BTreeMap<ShardId, Move>,
     highest_move: MoveId,
     /// Voting or joining replicas whose data directory is lost.
     lost: BTreeSet<ReplicaId>,
-    /// Omitted at the first cluster version, whose nodes cannot decode this field.
+    /// The cluster version. Not serialized while it is the first version, whose nodes cannot decode this field.
     #[serde(default = "first_cluster_version", skip_serializing_if = "is_first_cluster_version")]
     level: ClusterVersion,
-    /// Omitted if empty, which it always is below [`ClusterVersion::ACCESS`].
+    /// The access tokens and tenant limits. Not serialized if empty, which it always is below [`ClusterVersion::ACCESS`].
     #[serde(default, skip_serializing_if = "AccessState::is_empty")]
     access: AccessState,
 }
@@ -173,7 +173,7 @@ impl ClusterState {
         &self.metadata
     }
 
-    /// Returns the moves in progress.
+    /// Returns the replica moves in progress.
     pub fn moves(&self) -> &BTreeMap<ShardId, Move> {
         &self.moves
     }
@@ -188,7 +188,7 @@ impl ClusterState {
         &self.access
     }
 
-    /// Returns the allocator from which the first shard map takes its replica ids.
+    /// Returns the allocator of replica ids, for planning the initial shard map.
     pub fn replica_ids(&self) -> ReplicaIdAllocator {
         self.replica_ids
     }

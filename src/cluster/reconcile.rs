@@ -50,7 +50,7 @@ pub enum MembershipStep {
 }
 
 impl GroupView<'_> {
-    /// Returns the step that changes voters, or `Idle` until a majority of the new voters is responsive.
+    /// Returns the step that promotes `add` and removes `remove`, or `Idle` until a majority of the resulting voters is responsive.
     fn replace(&self, add: Option<ReplicaId>, remove: Option<ReplicaId>) -> MembershipStep {
         let Self { leader, members, .. } = *self;
         let hands_over = remove == Some(leader) && members.voters.len() > 1;
@@ -119,8 +119,8 @@ impl ClusterState {
         replica <= self.replica_ids().highest() && !placed && !joins && !observes
     }
 
-    /// Returns the command that advances the group's move, if any. `target_accepts` returns whether the target node can still accept the new
-    /// replica, and `is_dead` whether a replica counts as dead.
+    /// Returns the command that advances a Raft group's replica move, if any. `target_accepts` returns whether the target node can still
+    /// accept the new replica, and `is_dead` whether a replica counts as dead.
     pub fn advance_move(
         &self,
         group: GroupView<'_>,
@@ -149,7 +149,7 @@ impl ClusterState {
         should_cancel.then_some(ClusterCommand::CancelMove { id })
     }
 
-    /// Returns the node of a dead replica whose removal would unblock a stalled removal.
+    /// If removing a replica would leave no live majority, returns the node of a dead replica whose additional removal restores one.
     fn blocking_dead_node(
         &self,
         group: GroupView<'_>,
@@ -170,7 +170,7 @@ impl ClusterState {
         others.find(helps).map(|location| location.node)
     }
 
-    /// Returns whether the membership matches the goal of the move. Once it does, it stays that way until the move ends.
+    /// Returns whether the Raft membership reflects the replica move. Once it does, it stays that way until the move ends.
     fn is_move_complete(&self, members: &Members, active_move: &Move) -> bool {
         !members.is_joint()
             && active_move.add.is_none_or(|location| members.voters.contains(&location.replica))
@@ -254,7 +254,7 @@ mod tests {
             voters.iter().filter(|id| self.is_responsive(**id)).count() > voters.len() / 2
         }
 
-        /// Kills a replica, unless the group would lose its majority, now or after an extended removal.
+        /// Kills a replica, unless the group would lose its majority, now or after a pending removal of two replicas.
         fn kill(&mut self, id: ReplicaId) {
             self.dead.insert(id);
             let widened = self.cluster.moves().get(&self.shard).is_some_and(|active_move| active_move.also.is_some());
@@ -277,7 +277,7 @@ mod tests {
             self.members.all().into_iter().filter(follows).collect()
         }
 
-        /// Runs one step of a leader that sees `state`.
+        /// Executes the next membership change of a leader whose possibly stale cluster state is `state`.
         fn act(&mut self, state: &ClusterState) -> MembershipStep {
             let caught_up = self.caught_up();
             let step = state.next_step(self.group(&caught_up));

@@ -44,7 +44,7 @@ fn expect_rejected(cluster: &mut ClusterState, command: &ClusterCommand) -> Comm
     why
 }
 
-/// Returns a cluster of `nodes` nodes with four shards of `copies` replicas each.
+/// Returns a cluster of `nodes` nodes with four shards of `replication_factor` replicas each.
 pub(super) fn placed_cluster(nodes: u64, replication_factor: usize) -> ClusterState {
     let mut cluster = ClusterState::default();
     apply(&mut cluster, &form(nodes));

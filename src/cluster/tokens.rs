@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(cluster.access().authenticate(&TokenHash([1; 32]), 5), Err(AccessError::UnknownToken));
         assert_eq!(refused(&mut cluster, &revoke_token), CommandError::NoToken { name: "ci".to_owned() });
         assert_eq!(apply(&mut cluster, &create(2, token("ci"))), CommandOutcome::AccessChanged);
-        // The encoded state of a cluster without tokens omits the access field.
+        // The state is a MessagePack array, which has one more field (for tokens) only once a token exists.
         assert_eq!(before[2], 0x9d);
         assert_eq!(cluster.encode()[2], 0x9e);
     }

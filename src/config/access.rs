@@ -11,9 +11,9 @@ use super::{ConfigError, Selector, check_range};
 use crate::access::{AccessError, Grant, Principal, Role, check_tenant};
 use crate::limits;
 
-/// The tolerated clock skew, in seconds.
+/// The clock skew tolerated when checking a JWT's validity period, in seconds.
 const CLOCK_SKEW_SECONDS: i64 = 60;
-/// The claims that can name the principal, in order of preference.
+/// The JWT claims that can supply the user's name, in order of preference.
 const NAME_CLAIMS: [&str; 4] = ["email", "preferred_username", "name", "sub"];
 /// The claims whose value is a space-separated list (RFC 8693, section 4.2; `scp` is Microsoft's name for `scope`).
 const SPACE_SEPARATED: [&str; 2] = ["scope", "scp"];
@@ -62,11 +62,11 @@ pub struct JwtIssuer {
     pub scopes: Vec<String>,
     /// The path of a file with the client secret, if the issuer requires one.
     pub client_secret_file: Option<String>,
-    /// The grants for this issuer's tokens. The first match applies.
+    /// The rules that map this issuer's tokens to permissions. The first match applies.
     pub grants: Vec<ClaimGrant>,
 }
 
-/// A grant for JWTs with matching claims.
+/// The permissions given to JWTs with matching claims.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClaimGrant {
@@ -83,11 +83,11 @@ pub struct ClaimGrant {
     pub tenants: BTreeSet<String>,
     /// A claim that lists the tenants, overriding `tenants`.
     pub tenants_claim: Option<String>,
-    /// Limits the visible streams. If unset, all are visible.
+    /// A selector that limits which streams the token may read. If unset, all are visible.
     pub select: Option<Selector>,
 }
 
-/// The value that a grant requires of a claim.
+/// The value that a JWT claim must have for a permission rule to match.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, expecting = "expected a string, true or false; put the name of a nested claim in quotes")]
 pub enum ClaimValue {
@@ -97,17 +97,17 @@ pub enum ClaimValue {
     Flag(bool),
 }
 
-/// A grant for a client certificate.
+/// The permissions given to clients that present a certificate with a given name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CertificateGrant {
-    /// A name in the certificate.
+    /// The name that the client certificate must contain.
     pub name: String,
     pub roles: BTreeSet<Role>,
     /// The accessible tenants. Empty means all.
     #[serde(default)]
     pub tenants: BTreeSet<String>,
-    /// Limits the visible streams. If unset, all are visible.
+    /// A selector that limits which streams the client may read. If unset, all are visible.
     pub select: Option<Selector>,
 }
 
@@ -196,7 +196,7 @@ impl JwtIssuer {
     }
 }
 
-/// Validates the issuers and grants.
+/// Validates the JWT issuers and the permissions given to tokens and client certificates.
 pub(super) fn check(file: &str, issuers: &[JwtIssuer], certificates: &[CertificateGrant]) -> Result<(), ConfigError> {
     let wrong = |why: String| ConfigError::Access { file: file.to_owned(), why };
     check_range(file, "issuers", issuers.len() as u64, 0, limits::ISSUERS_MAX as u64)?;

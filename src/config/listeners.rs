@@ -56,7 +56,7 @@ pub struct ListenerConfig {
     pub address: SocketAddr,
     /// The tenant that records are written to.
     pub tenant: Option<String>,
-    /// Fields that become labels.
+    /// The names of the record fields that become stream labels.
     #[serde(default)]
     pub labels: Vec<String>,
     /// The path of a file with the shared key that Fluent clients authenticate with.

@@ -15,7 +15,7 @@ use crate::query::filters::StreamPattern;
 use crate::query::parser::parse_selector;
 use crate::retention::{RetentionPolicy, RetentionRule};
 
-/// The raw `[retention]` table.
+/// The `[retention]` table of a cluster file, before validation.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RetentionFile {
@@ -68,8 +68,8 @@ impl TryFrom<String> for Selector {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let matchers = parse_selector(&text).map_err(|error| format!("`{text}`: {error}"))?;
-        StreamPattern::new(&matchers).map_err(|error| format!("`{text}`: {error}"))?;
+        let matchers = parse_selector(&text).map_err(|error| format!("invalid stream selector `{text}`: {error}"))?;
+        StreamPattern::new(&matchers).map_err(|error| format!("invalid stream selector `{text}`: {error}"))?;
         if matchers.is_empty() {
             return Err(format!("`{text}` selects every stream: set `age` in `[retention]` instead"));
         }

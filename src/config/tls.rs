@@ -17,7 +17,7 @@ pub enum TlsMode {
     Only,
 }
 
-/// The raw `[tls]` table.
+/// The `[tls]` table of a node file, before defaults and validation.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsFile {
@@ -39,9 +39,9 @@ pub struct TlsSettings {
     pub key: String,
     /// The CA that verifies node and client certificates.
     pub authority: String,
-    /// The mode for connections between nodes.
+    /// Whether connections between nodes must, may or cannot use TLS.
     pub nodes: TlsMode,
-    /// The mode for client connections.
+    /// Whether client connections must, may or cannot use TLS.
     pub clients: TlsMode,
     /// The certificate chain presented to clients, if it differs from `certificate`.
     pub clients_certificate: Option<String>,

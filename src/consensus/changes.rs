@@ -66,7 +66,7 @@ fn replace(
     if next.voters.is_empty() { Err(ProposalError::NoVoters) } else { Ok(()) }
 }
 
-/// Checks that a leader running this version could have proposed the entry.
+/// Checks that a Raft log entry is either a normal entry or a valid membership change of a supported type.
 pub(super) fn check(entry: &Entry) -> Result<(), &'static str> {
     match entry.kind {
         EntryKind::Normal => Ok(()),

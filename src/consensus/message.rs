@@ -34,14 +34,14 @@ pub enum MessageKind {
     AppendResponse = 2,
     RequestVote = 3,
     RequestVoteResponse = 4,
-    /// A leader's heartbeat, which may carry the context of a read round.
+    /// A leader's heartbeat. It may carry an id for confirming a batch of linearizable reads.
     Heartbeat = 5,
     HeartbeatResponse = 6,
     /// Tells the target of a leadership transfer to campaign immediately.
     TimeoutNow = 7,
     RequestPreVote = 8,
     RequestPreVoteResponse = 9,
-    /// A leader's offer of a snapshot position. The snapshot data is transferred separately.
+    /// A leader tells a lagging follower the index and term of a snapshot to fetch. The snapshot data is transferred separately.
     Snapshot = 10,
 }
 
@@ -110,7 +110,8 @@ pub struct RaftMessage {
     pub reject: bool,
     /// The index at which a rejecting follower's log may match the leader's.
     pub reject_hint: Index,
-    /// The id of a read round, the leadership transfer marker, or the encoded membership of a snapshot.
+    /// Depending on the message kind: the id of a batch of linearizable reads, the leadership transfer marker, or the encoded membership of
+    /// a snapshot.
     pub context: Bytes,
     /// The entries that follow `index`.
     pub entries: Vec<Entry>,

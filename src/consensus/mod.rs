@@ -46,11 +46,12 @@ pub enum Event {
     Tick,
     /// A message arrived from another replica of the group.
     Receive(RaftMessage),
-    /// Proposes a payload. Results in exactly one of: a committed entry with the ticket, [`Effect::Refused`] or [`Effect::Abandoned`].
+    /// Proposes a Raft log entry. Results in exactly one of: a committed entry that carries `ticket`, [`Effect::Refused`] or
+    /// [`Effect::Abandoned`].
     Propose {
         /// A caller-chosen id, unique among pending proposals.
         ticket: u64,
-        /// Between 1 and `ENTRY_BYTES_MAX` bytes.
+        /// The entry's data, between 1 and `ENTRY_BYTES_MAX` bytes.
         payload: Bytes,
     },
     /// Proposes a membership change. Results in exactly one of: a committed entry with the ticket, [`Effect::Refused`] or
@@ -64,7 +65,7 @@ pub enum Event {
     Persisted { number: u64 },
     /// The state machine has applied all entries through this index.
     Applied {
-        /// An index emitted by [`Effect::Apply`]. Must not decrease.
+        /// The index of an entry emitted by [`Effect::Apply`]. Must not decrease.
         through: Index,
     },
     /// Requests a linearizable read. Results in exactly one of [`Effect::ReadReady`] or [`Effect::ReadFailed`].
@@ -78,22 +79,22 @@ pub enum Event {
     Campaign,
     /// A local snapshot through this index, including its membership, is durable and can be offered to followers.
     SnapshotWritten {
-        /// At most the applied index. An index below the previous snapshot is ignored.
+        /// The last index that the snapshot covers, at most the applied index. An index below the previous snapshot is ignored.
         through: Index,
     },
     /// Allows the Raft log to discard all entries through this index.
     Trim {
-        /// At most the index of the newest snapshot.
+        /// The last index to discard, at most that of the newest snapshot.
         through: Index,
     },
     /// Allows entries through this index to be dropped from memory. They remain on disk.
     Evict {
-        /// At most the applied index.
+        /// The last index to drop from memory, at most the applied index.
         through: Index,
     },
-    /// The result of an [`Effect::Fetch`].
+    /// Raft log entries were read from disk, as requested by [`Effect::Fetch`].
     Fetched {
-        /// The number of the fetch.
+        /// The id of the [`Effect::Fetch`] that this responds to.
         number: u64,
         /// Contiguous entries starting at the fetch's `from`, or empty if they could not be read.
         entries: Vec<Entry>,
@@ -107,11 +108,11 @@ pub enum Event {
 pub enum Effect {
     /// Write the hard state, the truncation and the entries to the WAL, in that order. Then send [`Event::Persisted`].
     Persist {
-        /// Strictly increasing.
+        /// Identifies this write in [`Event::Persisted`]. Strictly increasing.
         number: u64,
         /// Discard all entries from this index on before appending the new ones.
         truncate_from: Option<Index>,
-        /// Contiguous; may be empty.
+        /// The consecutive entries to append. May be empty.
         entries: Vec<Entry>,
         /// The hard state, if it changed.
         hard_state: Option<HardState>,
@@ -120,7 +121,7 @@ pub enum Effect {
     Send { to: ReplicaId, message: RaftMessage },
     /// Apply these entries, which directly follow the previous ones. Then send [`Event::Applied`].
     Apply {
-        /// Contiguous, never empty.
+        /// Consecutive committed entries. Never empty.
         entries: Vec<CommittedEntry>,
     },
     /// The membership changes at `index`. This effect precedes the [`Effect::Apply`] that starts with that entry, so a snapshot at an
@@ -156,11 +157,11 @@ pub enum Effect {
         /// The leader of that term, if known. May be this replica.
         leader: Option<ReplicaId>,
     },
-    /// Read evicted entries from disk for a slow follower. Then send [`Event::Fetched`].
+    /// Read Raft log entries that are no longer in memory from disk, for a slow follower. Then send [`Event::Fetched`].
     Fetch {
         number: u64,
         from: Index,
-        /// The last index, inclusive. The caller may return fewer entries.
+        /// The last index to read, inclusive. The caller may return fewer entries.
         through: Index,
         /// The limit on payload bytes. At least one entry must be returned regardless.
         bytes_max: u64,
@@ -181,7 +182,7 @@ pub struct CommittedEntry {
     /// The proposed bytes or the encoded [`Members`]. Empty for a new leader's first entry and for the entry that leaves a joint
     /// configuration.
     pub payload: Bytes,
-    /// The ticket, if this replica proposed the entry in the entry's term.
+    /// The id that the caller gave the proposal, if this replica proposed the entry in the entry's term.
     pub ticket: Option<u64>,
 }
 
@@ -206,12 +207,12 @@ pub enum MembershipChange {
 pub enum ProposalError {
     /// This replica is not the leader, or is transferring leadership.
     NotLeader { leader: Option<ReplicaId> },
-    /// Too much is uncommitted. A membership change is also rejected if another is in progress or the leader has not yet committed an entry
-    /// in its term.
+    /// The leader has too many uncommitted entries. A membership change is also rejected if another is in progress or the leader has not
+    /// yet committed an entry in its term.
     Busy,
-    /// The change is already in effect.
+    /// The membership change is already in effect.
     NoChange,
-    /// The change would remove the last voter.
+    /// The membership change would remove the last voter.
     NoVoters,
     /// The change would remove the leader. Transfer leadership first, then propose it to the new leader.
     RemovesLeader,

@@ -23,7 +23,7 @@ struct TermRun {
     term: u64,
 }
 
-/// A request from raft-rs for evicted entries.
+/// A request from raft-rs for Raft log entries that are only on disk.
 pub(super) struct FetchRequest {
     pub(super) from: Index,
     pub(super) through: Index,
@@ -31,24 +31,26 @@ pub(super) struct FetchRequest {
     pub(super) context: GetEntriesContext,
 }
 
-/// Fetch requests that raft-rs made through a shared reference. Drained after each step.
+/// The requests for on-disk entries that raft-rs has made. They are collected here because raft-rs reads its storage through a shared
+/// reference, and are drained after each event.
 #[derive(Default)]
 struct PendingFetches {
     fetches: Vec<FetchRequest>,
-    /// The first index of each fetch in progress.
+    /// The first index of each disk read in progress.
     in_progress: BTreeSet<u64>,
 }
 
 pub(super) struct RaftLogStorage {
     state: RaftState,
     trimmed: Position,
-    /// The snapshot offered to followers that need trimmed entries. At least `trimmed`; index 0 means that there is none.
+    /// The position and membership of the snapshot offered to followers that need deleted entries. Never older than `trimmed`; index 0
+    /// means that there is none.
     snapshot: (Position, eraftpb::ConfState),
-    /// At least `trimmed.index`.
+    /// The last index whose entry is no longer in memory. At least `trimmed.index`.
     evicted: u64,
-    /// The first run starts at `trimmed.index`; never empty.
+    /// The terms of all entries, run-length encoded. The first run starts at `trimmed.index`; never empty.
     runs: VecDeque<TermRun>,
-    /// Contiguous from `evicted + 1`.
+    /// The entries in memory, consecutive from index `evicted + 1`.
     entries: VecDeque<eraftpb::Entry>,
     bytes: usize,
     /// Entries read from disk, held only while they are passed to raft-rs.
@@ -57,7 +59,8 @@ pub(super) struct RaftLogStorage {
 }
 
 impl RaftLogStorage {
-    /// The caller must have checked that `entries` directly follow `trimmed`.
+    /// Creates the storage from a recovered Raft log. The caller must have checked that `entries` directly follow the last deleted entry,
+    /// `trimmed`.
     pub(super) fn new(state: RaftState, trimmed: Position, entries: Vec<Entry>) -> Self {
         let mut log = Self {
             state,
@@ -155,17 +158,17 @@ impl RaftLogStorage {
         std::mem::take(&mut self.pending.get_mut().fetches)
     }
 
-    /// Marks the fetch that starts at `from` as finished or abandoned.
+    /// Marks the disk read of the entries starting at `from` as finished or abandoned.
     pub(super) fn fetch_ended(&mut self, from: Index) {
         self.pending.get_mut().in_progress.remove(&from.0);
     }
 
-    /// Makes fetched entries available to raft-rs until the next call.
+    /// Makes entries that were read from disk available to raft-rs until the next call.
     pub(super) fn set_fetched(&mut self, entries: Vec<Entry>) {
         self.fetched = entries.into_iter().map(entry_to_raft).collect();
     }
 
-    /// Returns the fetched entries from `low` on, if any.
+    /// Returns the entries that were read from disk, from index `low` on, if any.
     fn fetched_from(&self, low: u64) -> Option<&[eraftpb::Entry]> {
         let first = self.fetched.first()?.index;
         let skip = usize::try_from(low.checked_sub(first)?).ok()?;
@@ -181,7 +184,7 @@ impl RaftLogStorage {
     }
 }
 
-/// Returns as many entries as fit within the limits, but at least one.
+/// Returns as many Raft log entries as fit within `bytes_max` and `count_max`, but at least one.
 fn limited<'a>(
     entries: impl Iterator<Item = &'a eraftpb::Entry>,
     bytes_max: u64,

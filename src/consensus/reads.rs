@@ -4,7 +4,7 @@
 use crate::id::{BootId, Incarnation, ReplicaId};
 use crate::limits;
 
-/// The id of a read round, unique across all replicas of a group and all their incarnations.
+/// Identifies one leadership confirmation for a batch of linearizable reads. Unique across all replicas of a group and across restarts.
 pub(super) type ReadContext = [u8; limits::MESSAGE_CONTEXT_BYTES_MAX];
 
 #[derive(Debug)]
@@ -17,10 +17,10 @@ struct PendingRead {
 pub(super) struct ReadQueue {
     owner: (ReplicaId, BootId, Incarnation),
     rounds: u64,
-    /// The reads served by the current round.
+    /// The reads waiting for the leadership confirmation in progress.
     current: Vec<PendingRead>,
     in_progress: bool,
-    /// The reads waiting for the next round.
+    /// The reads waiting for the next leadership confirmation.
     queued: Vec<PendingRead>,
 }
 
@@ -49,7 +49,7 @@ impl ReadQueue {
         has_capacity
     }
 
-    /// Starts a round if reads are queued and no round is in progress.
+    /// Starts confirming leadership for the queued reads, if there are any and no confirmation is in progress.
     pub(super) fn begin(&mut self) -> Option<ReadContext> {
         if self.in_progress || self.queued.is_empty() {
             return None;
@@ -69,7 +69,8 @@ impl ReadQueue {
         context
     }
 
-    /// Finishes the current round and returns its tickets. Returns none if `context` belongs to another round.
+    /// Finishes the leadership confirmation identified by `context` and returns the ids of its reads. Returns none if it is not the one in
+    /// progress.
     pub(super) fn complete_round(&mut self, context: &[u8]) -> Vec<u64> {
         if !self.in_progress || context != self.context() {
             return Vec::new();
@@ -78,7 +79,7 @@ impl ReadQueue {
         self.current.drain(..).map(|waiting| waiting.ticket).collect()
     }
 
-    /// Advances time by one tick and returns the tickets that timed out. Their round continues.
+    /// Advances time by one tick and returns the ids of the reads that timed out. The leadership confirmation in progress continues.
     pub(super) fn tick(&mut self) -> Vec<u64> {
         let mut late = Vec::new();
         for waiting in self.current.iter_mut().chain(&mut self.queued) {
@@ -92,7 +93,7 @@ impl ReadQueue {
         late
     }
 
-    /// Aborts the round after a loss of leadership, and returns all pending tickets.
+    /// Removes all pending reads after a loss of leadership, and returns their ids.
     pub(super) fn abort_all(&mut self) -> Vec<u64> {
         self.in_progress = false;
         self.current.drain(..).chain(self.queued.drain(..)).map(|waiting| waiting.ticket).collect()

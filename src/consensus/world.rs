@@ -42,7 +42,7 @@ impl TestReplica {
         self.applied.iter().find(|entry| entry.ticket == Some(ticket)).map(|entry| entry.index)
     }
 
-    /// Makes the oldest pending write durable.
+    /// Makes the replica's oldest pending write durable on its simulated disk.
     pub(super) fn write(&mut self) -> Option<Event> {
         self.write_part(usize::MAX)
     }
@@ -66,7 +66,7 @@ impl TestReplica {
         Some(Event::Persisted { number })
     }
 
-    /// Serves the oldest pending fetch with at most two entries.
+    /// Completes the oldest pending read of Raft log entries from the simulated disk, with at most two entries.
     pub(super) fn fetch(&mut self) -> Option<Event> {
         let Some(Effect::Fetch { number, from, through, .. }) = self.fetches.pop_front() else { return None };
         let wanted = |entry: &&Entry| entry.index >= from && entry.index <= through;

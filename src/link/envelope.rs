@@ -27,10 +27,10 @@ use crate::versioned;
 /// The frame format version that this node uses.
 pub const VERSION: u8 = 1;
 
-/// The incarnation of one end of a link. A larger value is newer.
+/// Identifies one run of one end of a link between nodes. It changes on every restart, and a larger value is newer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LinkIncarnation {
-    /// The incarnation of the node's process. Never zero.
+    /// Identifies the run of the node's process. Never zero.
     pub boot: BootId,
     /// Counts the starts of the link within that process.
     pub incarnation: u64,
@@ -65,11 +65,11 @@ macro_rules! wire {
 }
 
 wire! {
-    /// The priority class of a frame. Each class has its own credit.
+    /// The priority class of a frame. Each class has its own flow control credit.
     LinkPriority {
         /// Small, urgent messages: heartbeats, votes and acknowledgements.
         Control = 0,
-        /// Large messages, which wait for credit.
+        /// Large messages, which may wait for flow control credit.
         Bulk = 1,
     }
 }
@@ -77,9 +77,9 @@ wire! {
 wire! {
     /// The payload type of a frame.
     FrameKind {
-        /// Carries liveness, credit and, periodically, the hello.
+        /// Shows that the sender is alive. Also carries flow control credit and, periodically, the handshake message.
         Heartbeat = 0,
-        /// Carries only credit.
+        /// Carries only flow control credit.
         Grant = 1,
         /// A batch of Raft messages.
         Raft = 2,
@@ -101,27 +101,28 @@ wire! {
         Scan = 2,
         /// Reads records by offset.
         Records = 3,
-        /// Lists the files of a group's newest snapshot, and pins them for a while.
+        /// Lists the files of a Raft group's newest snapshot, and keeps them from being deleted for a while.
         Manifest = 4,
-        /// Reads a chunk of one of those files.
+        /// Reads a chunk of one of a snapshot's files.
         Chunk = 5,
         /// Proposes a command to the metadata group, which the node leads.
         Govern = 6,
         /// Reports the status of the node and of the groups that it leads.
         Report = 7,
-        /// Returns the running and proposed moves. Served by the leader of the metadata group.
+        /// Returns the running and proposed replica moves. Served by the leader of the metadata group.
         Plan = 8,
         /// Transfers the leadership of a shard that the node leads.
         Transfer = 9,
-        /// Seals a shard that the node leads, for a backup, and then acts like `Manifest`.
+        /// For a backup, writes the in-memory records of a shard that the node leads to a segment, and lists the files of the resulting
+        /// snapshot.
         Seal = 10,
         /// Cancels part of a query.
         Leave = 11,
-        /// Returns the actor tree.
+        /// Returns the node's actor supervision tree.
         Tree = 12,
-        /// Returns the next live update for a watcher.
+        /// Returns the next update for a live view of the node's actors.
         Live = 13,
-        /// Makes an actor panic.
+        /// Makes an actor panic, for fault injection.
         Crash = 14,
         /// Reports the progress of incoming snapshot transfers.
         Copies = 15,
@@ -155,13 +156,13 @@ pub struct Fault {
 }
 
 impl Fault {
-    /// Creates a fault without detail.
+    /// Creates an RPC error response without detail.
     #[must_use]
     pub const fn of(code: FaultCode) -> Self {
         Self { code, detail: Bytes::new() }
     }
 
-    /// Creates a method-specific fault with an encoded reason.
+    /// Creates an RPC error response with a reason in the method's own encoding.
     #[must_use]
     pub const fn application(detail: Bytes) -> Self {
         Self { code: FaultCode::Application, detail }
@@ -173,20 +174,20 @@ pub struct FrameHeader {
     pub from: NodeId,
     /// The recipient. Any other node drops the frame.
     pub to: NodeId,
-    /// The sender's incarnation.
+    /// Identifies the current run of the sender's end of the link.
     pub life: LinkIncarnation,
-    /// The receiver's incarnation as known to the sender, or zero if unknown.
+    /// The run of the receiver's end of the link as known to the sender, or zero if unknown.
     pub heard: LinkIncarnation,
-    /// The frame number within the sender's incarnation, starting at 1.
+    /// The frame's sequence number, which starts at 1 whenever the sender's end of the link restarts.
     pub sequence: u64,
-    /// The priority class whose credit the frame consumes.
+    /// The priority class whose flow control credit the frame consumes.
     pub lane: LinkPriority,
     pub kind: FrameKind,
-    /// The method or fault code.
+    /// The RPC method of a request, or the error code of an error response.
     pub code: u8,
-    /// The call number, unique within the caller's incarnation.
+    /// The id of the RPC, unique until the caller's end of the link restarts.
     pub call: u64,
-    /// The message number within the sender's incarnation.
+    /// The id of the message that this frame is a fragment of, unique until the sender's end of the link restarts.
     pub message: u64,
     /// The index of this fragment.
     pub fragment: u32,
@@ -194,9 +195,9 @@ pub struct FrameHeader {
     pub fragments: u32,
     /// The length of the whole message in bytes.
     pub length: u32,
-    /// The total bytes that this incarnation of the sender has charged to each priority class, including this frame.
+    /// For flow control: the total bytes sent in each priority class since the sender's end of the link started, including this frame.
     pub sent: [u64; 2],
-    /// The total bytes per priority class that the sender has received from the receiver's current incarnation.
+    /// For flow control: the total bytes per priority class that the sender has received from the current run of the receiver.
     pub received: [u64; 2],
 }
 
@@ -243,17 +244,17 @@ pub(super) const fn fragment_count(length: usize) -> usize {
 pub struct Heartbeat {
     /// The sender's clock in microseconds. Only the sender interprets it, when it is echoed.
     pub at: u64,
-    /// The last `at` received from the other end, or zero.
+    /// The timestamp (`at`) of the last heartbeat received from the other end, or zero. Echoed to measure the round trip.
     pub echo: u64,
-    /// The microseconds between receiving that heartbeat and sending this one.
+    /// The microseconds between receiving the echoed heartbeat and sending this one.
     pub held: u64,
     /// Some of the receiver's frames up to this sequence number were lost. Zero if none were.
     pub missed: u64,
-    /// Whether the sender accepted the hello of the receiver's current incarnation.
+    /// Whether the sender has accepted the handshake of the receiver's current run.
     pub accepted: bool,
-    /// The reason for rejecting the hello, or empty.
+    /// The reason why the sender rejected the receiver's handshake, or empty.
     pub refusal: String,
-    /// The sender's encoded hello. Only some heartbeats include it.
+    /// The sender's encoded handshake message. Only some heartbeats include it.
     pub hello: Option<serde_bytes::ByteBuf>,
 }
 

@@ -29,7 +29,7 @@ pub enum LinkError {
     /// The frame's sender or recipient does not match this link.
     #[error("received a misaddressed frame from node {from} to node {to}")]
     Misaddressed { from: NodeId, to: NodeId },
-    /// The frame belongs to an earlier incarnation of either end.
+    /// The frame was sent before one end of the link restarted.
     #[error("received a frame for an earlier link incarnation ({incarnation:?})")]
     Stale { incarnation: LinkIncarnation },
     /// The frame is a duplicate, or too old to tell.
@@ -51,7 +51,7 @@ pub enum LinkError {
     HeartbeatTooLarge { hello: usize, refusal: usize },
     #[error("the peer acknowledged {received} bytes, but only {sent} were sent")]
     InvalidCredit { received: u64, sent: u64 },
-    /// A frame other than a heartbeat arrived before the peer's hello was accepted.
+    /// A frame other than a heartbeat arrived before the peer's handshake was accepted.
     #[error("received a frame before the peer's hello was accepted")]
     NotAccepted,
 }

@@ -17,11 +17,11 @@ pub enum Event {
     Opened,
     /// The connection closed and the peer's address refuses new ones, so its process has exited.
     PeerExited,
-    /// Sets this node's hello.
+    /// Sets the handshake message that this node sends to the peer.
     Hello(Bytes),
-    /// The result of `Effect::ValidateHello`.
+    /// The result of validating the peer's handshake, as requested by `Effect::ValidateHello`.
     HelloValidated {
-        /// The peer incarnation whose hello was validated.
+        /// The run of the peer whose handshake was validated.
         incarnation: LinkIncarnation,
         verdict: Result<(), String>,
     },
@@ -31,7 +31,7 @@ pub enum Event {
     Raft {
         shard: ShardId,
         message: Bytes,
-        /// Whether to send it ahead of bulk data.
+        /// Whether to send this Raft message ahead of bulk data.
         control: bool,
     },
     /// Queues a call until the next `Flush`.
@@ -40,19 +40,19 @@ pub enum Event {
         call: u64,
         method: Method,
         body: Bytes,
-        /// The deadline on the link's clock.
+        /// When the call times out, measured like the `now` passed to [`Link::step`].
         deadline: Duration,
     },
     /// Queues the response to an `Effect::Request` until the next `Flush`.
     Response {
-        /// The caller's incarnation.
+        /// The run of the peer that sent the request.
         incarnation: LinkIncarnation,
         call: u64,
         outcome: Result<Bytes, Fault>,
     },
     /// Sends a heartbeat immediately. [`Link::last_acknowledged_heartbeat`] shows when the peer has echoed it.
     Probe,
-    /// Sends as much queued data as the credit allows.
+    /// Sends as much queued data as flow control allows.
     Flush,
 }
 
@@ -61,7 +61,7 @@ pub enum Event {
 pub enum Effect {
     /// Send a frame.
     Send { header: Bytes, payload: Bytes },
-    /// Validate the peer's hello, then send `Event::HelloValidated`.
+    /// Validate the peer's handshake message, then send `Event::HelloValidated`.
     ValidateHello { incarnation: LinkIncarnation, hello: Bytes },
     /// Raft messages arrived.
     Raft(Vec<(ShardId, Bytes)>),
@@ -103,11 +103,11 @@ pub enum CallFailure {
 pub enum LinkState {
     /// Nothing has been received yet, or the handshake is in progress.
     Connecting,
-    /// Both ends accepted each other.
+    /// Both ends accepted each other's handshake.
     Connected,
-    /// The second stage of failure detection: the peer has exited or been silent for longer than `LINK_SUSPECT_AFTER`.
+    /// The peer is presumed down: it has exited or been silent for longer than `LINK_SUSPECT_AFTER`.
     Suspected,
-    /// One end rejected the other's hello.
+    /// One end rejected the other's handshake.
     Refused { by_us: bool, reason: String },
 }
 
@@ -122,7 +122,7 @@ pub struct LinkCounters {
     pub bytes_received: u64,
     /// Frames that were malformed, duplicated, stale, or received before the handshake.
     pub rejected: u64,
-    /// Raft messages and faults that were dropped before sending.
+    /// Raft messages and RPC error responses that were dropped before sending.
     pub dropped: u64,
     /// Bytes that the peer sent but that never arrived.
     pub lost_bytes: u64,
@@ -134,11 +134,11 @@ pub struct LinkCounters {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LinkStatus {
     pub state: LinkState,
-    /// The peer's incarnation, if known.
+    /// Identifies the current run of the peer's end of the link, if known.
     pub incarnation: Option<LinkIncarnation>,
     /// Bulk bytes that the peer has not acknowledged. At most `LINK_CREDIT_BYTES`.
     pub outstanding: u64,
-    /// Bytes waiting for credit or for a flush.
+    /// Outgoing bytes that are waiting for flow control credit or for a flush.
     pub queued: usize,
     /// Outgoing calls waiting for a response.
     pub calls: usize,

@@ -18,7 +18,7 @@ struct PartialMessage {
     buffer: Vec<u8>,
 }
 
-/// The receive state for one incarnation of the peer.
+/// The receiving side of a link: duplicate detection, fragment reassembly and flow control. Reset when the peer restarts.
 ///
 /// Invariant: there is at most one partial message per stream (Raft and calls), each at most `MESSAGE_BYTES_MAX`. A peer can therefore make
 /// this node buffer at most twice that.
@@ -29,18 +29,18 @@ pub(super) struct Incoming {
     seen: u128,
     /// The bytes received in each priority class, by the sender's count.
     pub(super) received: [u64; 2],
-    /// The bytes sent according to the previous heartbeat.
+    /// The total bytes that the peer had sent in each priority class, according to its previous heartbeat.
     previous_sent: [u64; 2],
     /// The sequence number of the previous heartbeat. `checked_through` is that of the one before it.
     heartbeat: u64,
     checked_through: u64,
-    /// The number of frames received between those two heartbeats, and after the later one. Older frames were already declared lost, and
-    /// counting them would hide a later loss.
+    /// The number of frames that arrived out of those sent between the peer's last two heartbeats, and out of those sent after the last
+    /// one. Older frames were already declared lost, and counting them would hide a later loss.
     arrived: [u64; 2],
     /// Some frame up to this sequence number was lost: it had not arrived by the second heartbeat sent after it.
     pub(super) missed: u64,
     partials: [Option<PartialMessage>; 2],
-    /// Bytes that the sender charged but that never arrived.
+    /// Bytes that the peer sent but that never arrived.
     pub(super) lost: u64,
     /// Messages that lost a fragment.
     pub(super) torn: u64,
@@ -83,7 +83,8 @@ impl Incoming {
         self.received[priority] = self.received[priority].max(sent[priority]);
     }
 
-    /// Detects losses and restores their credit. Anything sent before the previous heartbeat that has not arrived counts as lost.
+    /// Handles a heartbeat from the peer by detecting lost frames and restoring their flow control credit. Anything sent before the
+    /// previous heartbeat that has not arrived counts as lost.
     pub(super) fn heartbeat(&mut self, sequence: u64, sent: [u64; 2]) {
         if sequence <= self.heartbeat {
             return;

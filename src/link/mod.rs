@@ -43,7 +43,7 @@ use crate::limits::{
 };
 use crate::mutant;
 
-/// The result of validating a hello.
+/// The result of validating a node's handshake message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum HelloVerdict {
     Pending,
@@ -51,24 +51,24 @@ enum HelloVerdict {
     Refused(String),
 }
 
-/// The state of one incarnation of the peer.
+/// What this end of a link knows about the other end, until that end restarts.
 #[derive(Debug)]
 struct PeerSession {
     incarnation: LinkIncarnation,
     hello: Option<Bytes>,
     verdict: HelloVerdict,
-    /// The peer's verdict on this node's hello.
+    /// Whether the peer has accepted this node's handshake.
     peer_verdict: HelloVerdict,
     incoming: Incoming,
     /// The peer's calls that this node has not responded to yet.
     serving: BTreeSet<u64>,
-    /// The `at` field of the peer's last heartbeat, and the time it arrived.
+    /// The send time in the peer's last heartbeat, and the local time at which it arrived. Used to measure the round trip.
     echo: Option<(u64, Duration)>,
     /// The peer reports that some of this end's frames up to this sequence number were lost.
     missed: u64,
 }
 
-/// An outgoing call that has no outcome yet.
+/// An outgoing RPC that has neither completed nor failed yet.
 #[derive(Clone, Copy, Debug)]
 struct PendingCall {
     deadline: Duration,
@@ -76,13 +76,13 @@ struct PendingCall {
     departure: Option<Departure>,
 }
 
-/// The sequence numbers of both ends when a request was sent. The request's frames are at or after `sequence`, and the response's frames
-/// are after `heard`.
+/// The frame sequence numbers of both ends when a request was sent, used to tell whether a lost frame may belong to that call. The
+/// request's frames are at or after `sequence`, and the response's frames are after `peer_sequence`.
 #[derive(Clone, Copy, Debug)]
 struct Departure {
-    /// The frame that carried the start of the request.
+    /// The sequence number of the frame that carried the start of the request.
     sequence: u64,
-    /// The newest frame received from the peer at that time.
+    /// The sequence number of the newest frame received from the peer when the request was sent.
     peer_sequence: u64,
 }
 
@@ -103,9 +103,9 @@ pub struct Link {
     state: LinkState,
     peer: Option<PeerSession>,
     outgoing: Outgoing,
-    /// Whether the last flush left data queued for lack of credit.
+    /// Whether the last flush left data queued for lack of flow control credit.
     starved: bool,
-    /// The received byte counts in the last header sent.
+    /// The received byte counts that were last reported to the peer, per priority class.
     reported_received: [u64; 2],
     calls: BTreeMap<u64, PendingCall>,
     round_trip: Option<Duration>,
@@ -116,8 +116,9 @@ pub struct Link {
 }
 
 impl Link {
-    /// Creates an idle link from `node` to `peer` with incarnation `life` and this node's `hello`. `credit_bytes` limits the bytes in
-    /// flight per priority class. It is normally `LINK_CREDIT_BYTES`, and must be the same on both ends.
+    /// Creates an idle link from `node` to `peer`. `incarnation` identifies this run of the link, and `hello` is this node's handshake
+    /// message. `credit_bytes` limits the bytes in flight per priority class. It is normally `LINK_CREDIT_BYTES`, and must be the same on
+    /// both ends.
     #[must_use]
     pub fn new(node: NodeId, peer: NodeId, incarnation: LinkIncarnation, hello: Bytes, credit_bytes: usize) -> Self {
         assert!(credit_bytes >= 2 * (FRAME_BYTES_MAX + FRAME_OVERHEAD_BYTES), "half of the credit must fit a frame");
@@ -204,13 +205,13 @@ impl Link {
         self.peer.as_ref().map(|peer| (peer.incarnation, self.answered))
     }
 
-    /// Returns the bytes waiting for credit or for a flush.
+    /// Returns the outgoing bytes that are waiting for flow control credit or for a flush.
     #[must_use]
     pub const fn queued(&self) -> usize {
         self.outgoing.queued()
     }
 
-    /// Returns whether the last flush left data queued for lack of credit. It is sent automatically once credit arrives.
+    /// Returns whether the last flush left data queued for lack of flow control credit. It is sent automatically once credit arrives.
     #[must_use]
     pub const fn is_starved(&self) -> bool {
         self.starved
@@ -294,7 +295,8 @@ impl Link {
         Ok(())
     }
 
-    /// Switches to the peer's incarnation `life` if it is new, or returns an error if it is stale.
+    /// Notes which run of the peer's link sent a frame. Resets the session if the peer has restarted, and returns an error if the frame is
+    /// from an earlier run.
     fn track_incarnation(&mut self, incarnation: LinkIncarnation, effects: &mut Vec<Effect>) -> Result<(), LinkError> {
         let known = self.peer.as_ref().map(|peer| peer.incarnation);
         if known == Some(incarnation) {
@@ -342,7 +344,7 @@ impl Link {
         peer.incoming.heartbeat(header.sequence, header.sent);
         peer.echo = Some((heartbeat.at, now));
         if ours {
-            // Clamp to what was actually sent. A bogus value would otherwise fail all future calls.
+            // Clamp the peer's report of lost frames to what was actually sent. A bogus value would otherwise fail all future calls.
             peer.missed = peer.missed.max(heartbeat.missed.min(self.sequence));
             peer.peer_verdict = match (heartbeat.accepted, heartbeat.refusal.is_empty()) {
                 (true, _) => HelloVerdict::Accepted,
@@ -523,7 +525,7 @@ impl Link {
         }
     }
 
-    /// Updates the link state from both handshake verdicts.
+    /// Updates the link state from whether each end has accepted the other's handshake.
     fn update_state(&mut self, effects: &mut Vec<Effect>) {
         let Some(peer) = &self.peer else { return };
         let refused = |by_us, reason: &String| LinkState::Refused { by_us, reason: reason.clone() };
@@ -569,7 +571,7 @@ impl Link {
         self.starved = self.outgoing.queued() > 0;
     }
 
-    /// Sends a credit grant once half of the credit is owed and no other frame has returned it.
+    /// Sends a frame that only returns flow control credit to the peer, once half of its credit is used and no other frame has returned it.
     fn grant(&mut self, effects: &mut Vec<Effect>) {
         let Some(peer) = &self.peer else { return };
         let received = peer.incoming.received;
@@ -630,7 +632,7 @@ impl Link {
     }
 }
 
-/// Creates a frame that consumes no credit.
+/// Creates a frame that is exempt from flow control.
 fn control_frame(kind: FrameKind, payload: Bytes) -> OutgoingFrame {
     let length = u32::try_from(payload.len()).expect("a heartbeat is small");
     OutgoingFrame {

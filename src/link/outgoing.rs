@@ -32,7 +32,7 @@ pub(super) struct OutgoingFrame {
     pub(super) payload: Bytes,
 }
 
-/// A request, response or fault.
+/// An RPC request, response or error response that is queued for sending.
 #[derive(Debug)]
 pub(super) struct CallMessage {
     pub(super) kind: FrameKind,
@@ -48,7 +48,7 @@ struct Progress {
     fragment: u32,
 }
 
-/// The send state of one incarnation of this end.
+/// The sending side of a link: its queues and flow control counters.
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
     /// The maximum bytes in flight per priority class.
@@ -62,7 +62,7 @@ pub(super) struct Outgoing {
     bulk_bytes: usize,
     calls_next: bool,
     messages: u64,
-    /// The total bytes charged to each priority class. `acknowledged` is how many the peer has received.
+    /// The total bytes sent in each priority class, for flow control. `acknowledged` is how many the peer has received.
     pub(super) sent: [u64; 2],
     acknowledged: [u64; 2],
 }
@@ -91,8 +91,8 @@ impl Outgoing {
         true
     }
 
-    /// Queues a request, response or fault. Returns `false` if the queue is full. Faults are limited by count instead of bytes, so a fault
-    /// still fits when its response did not.
+    /// Queues an RPC request, response or error response. Returns `false` if the queue is full. Error responses are limited by count
+    /// instead of bytes, so one can still be sent when the real response did not fit.
     pub(super) fn push_call_message(&mut self, character: CallMessage) -> bool {
         let bytes = FRAME_OVERHEAD_BYTES + character.body.len();
         let full = if character.kind == FrameKind::Fault {
@@ -164,8 +164,8 @@ impl Outgoing {
         self.control_bytes + self.bulk_bytes
     }
 
-    /// Returns the next frame that has credit, control frames first. The two bulk streams alternate. A stream that is waiting for credit is
-    /// not skipped, so the other's small frames cannot starve it.
+    /// Returns the next frame that flow control allows, control frames first. Bulk Raft messages and RPC messages alternate. A queue that
+    /// is waiting for credit is not skipped, so the other's small frames cannot starve it.
     pub(super) fn next(&mut self) -> Option<OutgoingFrame> {
         if let Some(frame) = self.next_control() {
             return Some(frame);

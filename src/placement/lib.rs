@@ -21,11 +21,11 @@ pub use plan::{DesiredState, NodeView, ObservedState, ShardView, plan_moves};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
     pub shard: ShardId,
-    /// The replica on each node.
+    /// The id of the shard's replica on each node that holds one.
     pub replicas: BTreeMap<NodeId, ReplicaId>,
 }
 
-/// The placement of every shard. Shards are numbered consecutively from 0.
+/// The nodes that hold each shard's replicas. Shards are numbered consecutively from 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardMap {
     /// The version of the map. Epoch 0 is the empty map before the first placement.
@@ -84,7 +84,7 @@ impl ShardMap {
                 preferred.insert(placement.shard, *node);
             }
         }
-        // Each round makes the counts more even, so the number of shards bounds the rounds.
+        // Each iteration makes the nodes' leader counts more even, so the number of shards bounds the iterations.
         for _ in 0..self.shards.len() {
             let uneven = leads.keys().find_map(|from| self.transfer_chain(*from, &leads, &preferred));
             let Some(chain) = uneven else { break };
@@ -97,7 +97,7 @@ impl ShardMap {
         preferred
     }
 
-    /// Finds the shortest chain of transfers from `from` to a node that leads at least two fewer shards.
+    /// Finds the shortest chain of leadership transfers from `from` to a node that leads at least two fewer shards.
     fn transfer_chain(
         &self,
         from: NodeId,
@@ -128,7 +128,7 @@ impl ShardMap {
         None
     }
 
-    /// Validates a map from outside this module, and returns the first problem found.
+    /// Validates a shard map that was built outside this module, and returns the first problem found.
     pub fn check(&self) -> Result<(), PlacementError> {
         let shards = self.shards.len();
         if shards == 0 || shards > limits::SHARDS_MAX as usize {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Placement;
 
-/// The id of a move. Ids are never reused.
+/// The id of a replica move. Ids are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct MoveId(pub u64);
@@ -48,7 +48,7 @@ impl fmt::Display for MemberState {
     }
 }
 
-/// The reason for a move.
+/// The reason for adding, removing or relocating a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum MoveReason {
     /// The replica's node or data directory is lost.
@@ -61,7 +61,7 @@ pub enum MoveReason {
     Requested,
     /// The shard has too few or too many replicas.
     Replication,
-    /// The replica has exhausted its restart budget.
+    /// The replica has crashed too often and is no longer restarted.
     GivenUp,
 }
 
@@ -78,14 +78,15 @@ impl fmt::Display for MoveReason {
     }
 }
 
-/// A move in progress. The shard's placement does not change until the move ends, so the joining replica is recorded only here.
+/// The addition, removal or relocation of a shard's replica, while it is in progress. The shard map does not change until the move ends, so
+/// the new replica is recorded only here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
     pub id: MoveId,
     pub shard: ShardId,
-    /// The joining replica, or `None` for a pure removal.
+    /// The replica being added, or `None` if the move only removes one.
     pub add: Option<ReplicaLocation>,
-    /// The leaving replica, or `None` for a pure addition.
+    /// The replica being removed, or `None` if the move only adds one.
     pub remove: Option<ReplicaLocation>,
     pub why: MoveReason,
     /// Whether the joining replica has caught up, so the group may change its voters. Only an unconfirmed move can be cancelled.
@@ -126,7 +127,7 @@ impl Move {
     }
 }
 
-/// A move that the planner proposes.
+/// A replica addition, removal or relocation that the planner proposes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ProposedMove {
     pub shard: ShardId,

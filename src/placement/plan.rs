@@ -23,13 +23,13 @@ use millpond_base::limits;
 
 use super::{MemberState, Move, MoveReason, Placement, ProposedMove, ReplicaLocation, ShardMap};
 
-/// A node as seen by the planner.
+/// A node as seen by the planner of replica moves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeView {
     pub state: MemberState,
     /// How long the node has been unreachable, in milliseconds, or `None` if it is alive.
     pub unreachable_ms: Option<u64>,
-    /// Nodes without a zone share the empty zone.
+    /// The node's failure domain. Nodes without a zone share the empty zone.
     pub zone: String,
     /// Whether the disk has enough free space for more data.
     pub has_disk_space: bool,
@@ -37,7 +37,7 @@ pub struct NodeView {
     pub bytes: u64,
 }
 
-/// A Raft group as seen by the planner.
+/// A Raft group as seen by the planner of replica moves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardView {
     pub leader: Option<NodeId>,
@@ -45,30 +45,29 @@ pub struct ShardView {
     pub bytes: u64,
     /// The replicas that are responsive.
     pub live: BTreeSet<ReplicaId>,
-    /// The replicas that have exhausted their restart budget.
+    /// The replicas that have crashed too often and are no longer restarted.
     pub given_up: BTreeSet<ReplicaId>,
 }
 
 /// The observed state of the cluster.
 #[derive(Clone, Debug)]
 pub struct ObservedState<'a> {
-    /// A node that holds replicas but is missing here counts as removed.
+    /// The state of each node. A node that holds replicas but is missing here counts as removed.
     pub nodes: BTreeMap<NodeId, NodeView>,
     pub map: &'a ShardMap,
     /// The placement of the metadata group's voters.
     pub metadata: &'a Placement,
     /// The replicas whose data directory is lost.
     pub lost: &'a BTreeSet<ReplicaId>,
-    /// The moves in progress.
+    /// The replica moves in progress.
     pub moves: &'a BTreeMap<ShardId, Move>,
-    /// A group that is missing here counts as having no live majority.
+    /// The state of each Raft group. A group that is missing here counts as having no live majority.
     pub shards: BTreeMap<ShardId, ShardView>,
 }
 
-/// The desired state of the cluster.
+/// The goals and thresholds for planning replica moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DesiredState {
-    /// The replication factor.
     pub replication_factor: usize,
     /// How long a node may be unreachable before its replicas count as dead, in milliseconds.
     pub grace_ms: u64,
@@ -76,7 +75,7 @@ pub struct DesiredState {
     pub rebalance: bool,
     /// The difference in replica count between two nodes that triggers a move. At least 2, or the replica would move back.
     pub replica_imbalance_min: usize,
-    /// The minimum by which a move must reduce the difference in bytes between two nodes.
+    /// The minimum by which a rebalancing move must reduce the difference in stored bytes between two nodes.
     pub byte_gain_min: u64,
 }
 
@@ -101,8 +100,8 @@ pub fn plan_moves(observed: &ObservedState<'_>, desired: &DesiredState) -> Vec<P
     for placement in observed.placements().filter(|placement| !observed.moves.contains_key(&placement.shard)) {
         needs.extend(plan.problems(placement).into_iter().map(|need| (need, placement)));
     }
-    // Within a priority, handle the group with the fewest spare voters first. On a tie, the metadata group comes first, because it commits
-    // the moves.
+    // Among equally urgent problems, handle the group closest to losing its majority first. On a tie, the metadata group comes first,
+    // because it commits the moves.
     needs.sort_by_key(|(need, placement)| {
         (need.priority(), plan.spare_voters(placement), placement.shard != ShardId::METADATA, placement.shard)
     });
@@ -145,7 +144,7 @@ enum PlacementProblem {
 }
 
 impl PlacementProblem {
-    /// Returns the priority. Lower values are handled first.
+    /// Returns how urgent this problem is. Lower values are handled first.
     fn priority(self) -> u8 {
         match self {
             Self::Dead { .. } => 1,
@@ -165,7 +164,7 @@ pub(super) struct NodeLoad {
     pub(super) joining: usize,
 }
 
-/// A plan under construction.
+/// Collects proposed replica moves and tracks their effect on each node's load.
 pub(super) struct PlanBuilder<'a> {
     pub(super) observed: &'a ObservedState<'a>,
     pub(super) desired: &'a DesiredState,
@@ -216,7 +215,7 @@ impl<'a> PlanBuilder<'a> {
         self.proposed_moves.push(proposed);
     }
 
-    /// Returns whether another move may start.
+    /// Returns whether another replica move may start without exceeding the cluster-wide limit.
     pub(super) fn has_slot(&self) -> bool {
         self.observed.moves.len() + self.proposed_moves.len() < limits::MOVES_MAX
     }
@@ -226,7 +225,8 @@ impl<'a> PlanBuilder<'a> {
         self.observed.moves.contains_key(&shard) || self.proposed_moves.iter().any(|proposed| proposed.shard == shard)
     }
 
-    /// Returns all problems of the most urgent kind, so that if one dead replica cannot be replaced, another still can.
+    /// Returns a shard's placement problems of the most urgent kind. All dead replicas are listed, so that if one cannot be replaced,
+    /// another still can.
     fn problems(&self, placement: &Placement) -> Vec<PlacementProblem> {
         let dead = |(node, replica): (&NodeId, &ReplicaId)| {
             let why = self.dead_reason(placement.shard, *node, *replica)?;

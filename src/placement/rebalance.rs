@@ -14,7 +14,7 @@ use super::plan::PlanBuilder;
 use super::{MoveReason, Placement, ProposedMove};
 
 impl PlanBuilder<'_> {
-    /// Adds moves for as long as one gains enough.
+    /// Proposes replica moves for as long as one improves the balance enough and the limit of concurrent moves allows.
     pub(super) fn rebalance(&mut self) {
         while self.has_slot() {
             let better = self.by_zone().or_else(|| self.by_replicas()).or_else(|| self.by_bytes());

@@ -34,19 +34,19 @@ use crate::supervision::{Actor, ActorError, ROOT, SelfRef};
 #[derive(Debug)]
 pub enum PlacerMessage {
     Tick,
-    /// A node's response to a report request.
+    /// A node's response to a request for its disk space and the state of the Raft groups that it leads.
     Report(NodeId, NodeReport),
-    /// A request for the current plan.
+    /// A request for the running and proposed replica moves.
     GetPlan(PlanReply),
 }
 
-/// While no move is in progress, the placer acts only once per this many ticks.
+/// While no replica move is in progress, the placer actor acts only once per this many ticks.
 const IDLE_TICK_INTERVAL: u32 = (limits::PLACER_TICK.as_millis() / limits::PLACER_TICK_MOVING.as_millis()) as u32;
 
-/// The reply channel of a plan request. Dropping it signals that there is no plan.
+/// The reply channel of a request for the replica move plan. Dropping it signals that there is no plan.
 #[derive(Debug)]
 pub enum PlanReply {
-    /// A task on this node.
+    /// The requester is a task on this node.
     Local(oneshot::Sender<MovePlan>),
     Peer(RpcResponder),
 }
@@ -68,11 +68,11 @@ impl PlanReply {
     }
 }
 
-/// The error message for an unavailable plan.
+/// The error message for when the plan of replica moves cannot be fetched.
 pub const NO_PLAN: &str = "cannot get the move plan from the leader of the metadata group; try again";
 
-/// Fetches the running and proposed moves from the leader of the metadata group. Returns `None` if the leader is unknown or does not
-/// respond.
+/// Fetches the running and proposed replica moves from the leader of the metadata group. Returns `None` if the leader is unknown or does
+/// not respond.
 pub async fn plan(context: &NodeContext) -> Option<MovePlan> {
     let leader = context.state.shards().leader(ShardId::METADATA)?;
     if leader == context.env.node {
@@ -84,7 +84,7 @@ pub async fn plan(context: &NodeContext) -> Option<MovePlan> {
     rmp_serde::from_slice(&request.ok()?).ok()
 }
 
-/// Places shards, plans moves and balances leaders.
+/// The actor that assigns shard replicas to nodes, plans replica moves and balances leaders.
 #[derive(Debug)]
 pub struct Placer;
 
@@ -92,7 +92,7 @@ pub struct Placer;
 pub struct PlacerState {
     myself: SelfRef<PlacerMessage>,
     context: NodeContext,
-    /// The latest report of each node and the time it arrived. Empty unless this node is the planner.
+    /// The latest status report of each node and the time it arrived. Empty unless this node leads the metadata group.
     reports: BTreeMap<NodeId, (Instant, NodeReport)>,
     /// The time since which each node has been unreachable.
     unreachable_since: BTreeMap<NodeId, Instant>,
@@ -163,7 +163,7 @@ impl PlacerState {
         self.request_reports();
     }
 
-    /// Stores a report and advances the running moves without waiting for the next tick.
+    /// Stores a node's status report and advances the running replica moves without waiting for the next tick.
     fn on_report(&mut self, node: NodeId, report: NodeReport) {
         let cluster = self.context.state.cluster().borrow().clone();
         if self.is_planner(&cluster) {
@@ -184,7 +184,7 @@ impl PlacerState {
         cluster.id().is_some() && metadata.is_some_and(|status| status.role == Role::Leader)
     }
 
-    /// Refreshes the local report, expires old reports and tracks since when nodes have been unreachable.
+    /// Refreshes this node's status report, expires old reports of other nodes and tracks since when nodes have been unreachable.
     fn update_liveness(&mut self, cluster: &ClusterState) {
         let (now, node) = (Instant::now(), self.context.env.node);
         self.reports.insert(node, (now, NodeReport::of(&self.context)));
@@ -207,7 +207,7 @@ impl PlacerState {
         f(&MovePlanner { cluster, reports: &reports, unreachable_for: &gone, grace })
     }
 
-    /// Requests a report from every connected node.
+    /// Requests a status report from every connected node.
     fn request_reports(&self) {
         for peer in self.context.links.peers().into_iter().filter(|peer| peer.state == PeerState::Connected) {
             let (node, myself) = (peer.node, self.myself.clone());
@@ -230,7 +230,7 @@ impl PlacerState {
         plans.then(|| self.with_planner(&cluster, plan))
     }
 
-    /// Publishes the running moves in the actor tree.
+    /// Shows the running replica moves in this actor's entry in the supervision tree.
     fn publish_moves(&self, cluster: &ClusterState) {
         let stages = self.with_planner(cluster, |facts| facts.stages());
         let nodes = |locations: &mut dyn Iterator<Item = ReplicaLocation>| {

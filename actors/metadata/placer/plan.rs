@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::report::{LeaderReport, NodeReport};
 
-/// The inputs of move planning.
+/// Decides which replica moves to start or advance, from the cluster state and the nodes' status reports.
 #[derive(Clone, Copy, Debug)]
 pub struct MovePlanner<'a> {
     pub cluster: &'a ClusterState,
@@ -30,12 +30,12 @@ pub struct MovePlanner<'a> {
     pub grace: Duration,
 }
 
-/// The running and proposed moves.
+/// The replica moves that are running or should start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MovePlan {
     /// The stage of each running move.
     pub stages: BTreeMap<MoveId, MoveStage>,
-    /// The moves that should start now.
+    /// The replica moves that should start now.
     pub wishes: Vec<ProposedMove>,
     /// The epoch of the shard map that the plan is based on.
     pub epoch: Epoch,
@@ -52,7 +52,7 @@ pub fn live_nodes<'r>(
 }
 
 impl<'a> MovePlanner<'a> {
-    /// Returns the commands that advance the running moves.
+    /// Returns the metadata group commands that advance the running replica moves.
     pub fn advance_commands(&self) -> Vec<ClusterCommand> {
         let led = self.leader_reports();
         let commands = self.cluster.moves().values().filter_map(|active_move| {
@@ -68,7 +68,7 @@ impl<'a> MovePlanner<'a> {
         commands.collect()
     }
 
-    /// Returns the commands that start the proposed moves.
+    /// Returns the metadata group commands that start the proposed replica moves.
     pub fn begin_commands(&self, rebalance: bool) -> Vec<ClusterCommand> {
         let expects = self.cluster.shards().epoch;
         let begin =
@@ -76,7 +76,7 @@ impl<'a> MovePlanner<'a> {
         self.proposed_moves(rebalance).into_iter().map(begin).collect()
     }
 
-    /// Returns the moves that should start now.
+    /// Returns the replica moves that should start now.
     pub fn proposed_moves(&self, rebalance: bool) -> Vec<ProposedMove> {
         let cluster = self.cluster;
         let observed = ObservedState {
@@ -142,8 +142,8 @@ impl<'a> MovePlanner<'a> {
         self.leader_reports().into_iter().map(view).collect()
     }
 
-    /// Returns whether a replica counts as dead: its node has been unreachable for the grace period, it has exhausted its restart budget,
-    /// or its data directory is lost.
+    /// Returns whether a replica counts as dead: its node has been unreachable for longer than `rehome_after`, it has crashed too often to
+    /// be restarted, or its data directory is lost.
     fn is_dead(&self, shard: ShardId, ReplicaLocation { node, replica }: ReplicaLocation) -> bool {
         let report = self.reports.get(&node);
         self.unreachable_for.get(&node).is_some_and(|gone| *gone >= self.grace)

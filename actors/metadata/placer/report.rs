@@ -22,21 +22,21 @@ pub struct NodeReport {
     pub has_room: bool,
     /// The total size of sealed segments.
     pub bytes: u64,
-    /// The replicas that have exhausted their restart budget.
+    /// The replicas that have crashed too often and are no longer restarted.
     pub given_up: BTreeMap<ShardId, ReplicaId>,
     /// The groups that this node leads.
     pub led: Vec<LeaderReport>,
-    /// The freshness of the node's cluster state, if it has ever been confirmed.
+    /// How current the node's copy of the cluster state is, if that has ever been confirmed.
     #[serde(skip)]
     pub state: Option<StateFreshness>,
 }
 
-/// The freshness of a node's cluster state.
+/// How current a node's copy of the cluster state is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateFreshness {
     /// The last entry of the metadata group that the node has applied.
     pub applied: Index,
-    /// The state includes every command that was committed this long ago.
+    /// The node's cluster state includes every command that was committed at least this long ago.
     pub age: Duration,
 }
 
@@ -117,7 +117,7 @@ impl NodeReport {
 }
 
 impl LeaderReport {
-    /// Returns `None` unless the local replica is the leader.
+    /// Builds the report for a Raft group, or returns `None` unless the local replica is its leader.
     fn of(status: &ReplicaReport) -> Option<Self> {
         let leader = status.replica.filter(|_| status.role == Role::Leader)?;
         let peer = |follower: &FollowerProgress| FollowerReport {
@@ -175,7 +175,7 @@ mod tests {
         let state = Some(StateFreshness { applied: Index(9), age: Duration::from_millis(1_200) });
         let report = NodeReport { has_room: true, bytes: 12, given_up, led: vec![led.clone()], state };
         assert_eq!(NodeReport::decode(&report.encode()).as_ref(), Some(&report));
-        // Older builds write only the first value, and decode with `from_slice`.
+        // Older builds write the report without the trailing freshness value, and decode with `from_slice`.
         let older = NodeReport { state: None, ..report.clone() };
         assert_eq!(NodeReport::decode(&rmp_serde::to_vec(&older).unwrap()).as_ref(), Some(&older));
         assert_eq!(rmp_serde::from_slice::<NodeReport>(&report.encode()).unwrap(), older);

@@ -2,10 +2,10 @@
 //! that runs on a copy of the data directory, such as a cloned host.
 
 use millpond_base::mutant;
-/// The decision about a newly connecting process.
+/// What to do with a process that connects with the id of an already connected node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ArrivalDecision {
-    /// Accept it as the node.
+    /// Accept the new process as that node.
     Accept,
     /// Wait until the connected process responds or times out.
     Wait,
@@ -14,8 +14,8 @@ pub enum ArrivalDecision {
 }
 
 impl ArrivalDecision {
-    /// `connected` means that a process with this id is connected, accepted and not suspected. `answered` means that it has responded to a
-    /// heartbeat sent after the new process arrived.
+    /// Decides whether to accept a newly connecting process. `connected` means that another process with its node id is connected and
+    /// presumed alive. `answered` means that the other process has responded to a heartbeat sent after the new one arrived.
     pub fn of(connected: bool, answered: bool) -> Self {
         match (connected, answered) {
             (false, _) => Self::Accept,

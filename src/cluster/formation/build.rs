@@ -22,7 +22,7 @@ const DISK: VersionRange = VersionRange { oldest: 4, newest: 5 };
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionRange {
     pub oldest: u16,
-    /// Never lower than `oldest`.
+    /// The newest supported version. Never lower than `oldest`.
     pub newest: u16,
 }
 
@@ -92,7 +92,7 @@ impl Build {
 pub struct IncompatibleBuild {
     /// The peer.
     pub node: NodeId,
-    /// The name of the incompatible component.
+    /// The kind of version that is incompatible, such as "protocol" or "disk formats".
     pub what: &'static str,
     /// This node's release version and supported range.
     pub ours: (String, VersionRange),

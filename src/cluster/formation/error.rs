@@ -3,7 +3,7 @@
 use millpond_base::class::ErrorClass;
 use millpond_base::id::{ClusterId, DataDirId, NodeId};
 
-/// The reason for rejecting a peer's hello. No other messages are exchanged with a rejected peer.
+/// The reason for rejecting a peer's handshake message. No other messages are exchanged with a rejected peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HelloError {
     #[error("a peer has the same node id as this node ({node}); give each node a unique id")]
@@ -11,13 +11,13 @@ pub enum HelloError {
     /// The peer was never a member, or has been removed.
     #[error("node {node} is not a member of the cluster")]
     UnknownNode { node: NodeId },
-    /// The hello exceeds the size limits.
+    /// The peer's handshake message exceeds the size limits.
     #[error("the hello of node {node} lists more nodes or settings than a cluster can have")]
     TooLarge { node: NodeId },
     #[error("node {node} has a different `{key}` in its cluster settings; make cluster.toml the same on all nodes")]
     SettingMismatch {
         node: NodeId,
-        /// The first key that differs.
+        /// The first configuration key whose value differs.
         key: String,
     },
     #[error("node {node} belongs to cluster {theirs}, but this node belongs to {ours}")]
@@ -92,7 +92,7 @@ pub enum FormationError {
     StaleDataDir {
         node: NodeId,
         data_dir: DataDirId,
-        /// The peer that has seen a later generation.
+        /// The peer that has seen a later state of this data directory.
         peer: NodeId,
     },
     #[error(
@@ -111,7 +111,7 @@ pub enum FormationError {
     SettingMismatch {
         peer: NodeId,
         cluster: ClusterId,
-        /// The first key that differs.
+        /// The first configuration key whose value differs.
         key: String,
     },
     /// An uninitialized node has found two different clusters.

@@ -10,53 +10,54 @@ use millpond_base::id::{BootId, DataDirId};
 use millpond_base::mutant;
 use serde::{Deserialize, Serialize};
 
-/// The last generation that one incarnation of a node announced.
+/// The last value of a data directory's generation counter that its node announced to peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AnnouncedGeneration {
-    /// The life.
+    /// The run of the node's process that made the announcement.
     pub boot: BootId,
-    /// The age.
+    /// The announced value of the generation counter.
     pub age: u64,
 }
 
-/// The generation of this node's data directory and the last known generations of its peers.
+/// Counters that detect a data directory restored from an older copy: this node's ever-increasing generation, and the last known
+/// generations of its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generations {
-    /// The current incarnation.
+    /// Identifies the current run of this node's process.
     boot: BootId,
-    /// The generation at which this incarnation started.
+    /// The data directory's generation counter when this process started.
     began: u64,
-    /// The current generation.
+    /// The current value of the data directory's generation counter.
     now: u64,
-    /// The last announcement of every other data directory.
+    /// The last generation that each peer announced, by its data directory.
     heard: BTreeMap<DataDirId, AnnouncedGeneration>,
 }
 
 impl Generations {
-    /// Starts a new incarnation and increments the generation.
+    /// Records a new start of the node's process and increments the generation counter.
     #[must_use]
     pub fn start_incarnation(self, boot: BootId) -> Self {
         let generation = self.now + 1;
         Self { boot, began: generation, now: generation, heard: self.heard }
     }
 
-    /// Returns the current generation.
+    /// Returns the current value of the data directory's generation counter.
     pub fn current(&self) -> u64 {
         self.now
     }
 
-    /// Returns a copy with the next generation, which may be announced only once it is durable.
+    /// Returns a copy with the generation counter incremented. The new value may be announced to peers only once it is durable.
     #[must_use]
     pub fn incremented(&self) -> Self {
         Self { now: self.now + 1, ..self.clone() }
     }
 
-    /// Advances to the generation that was persisted.
+    /// Raises the generation counter to the value that was persisted.
     pub(super) fn advance_to(&mut self, stored: &Self) {
         self.now = self.now.max(stored.now);
     }
 
-    /// Returns the data directories whose known incarnation differs from the one in `stored`.
+    /// Returns the data directories of the peers that have restarted since `stored` was saved.
     pub fn restarted_peers(&self, stored: &Self) -> impl Iterator<Item = DataDirId> {
         let known = |data_dir| stored.last_seen(data_dir).map(|lived| lived.boot);
         self.heard
@@ -75,12 +76,13 @@ impl Generations {
         self.heard.len()
     }
 
-    /// Returns the last announcement of another data directory.
+    /// Returns the last generation that the peer with this data directory announced.
     pub fn last_seen(&self, data_dir: DataDirId) -> Option<AnnouncedGeneration> {
         self.heard.get(&data_dir).copied()
     }
 
-    /// Returns whether `announced` proves that this incarnation started from a stale copy.
+    /// Returns whether `announced`, a peer's record of this node's generation, proves that this process started from an older copy of its
+    /// data directory.
     pub(super) fn is_stale(&self, announced: AnnouncedGeneration) -> bool {
         !mutant!(OlderFolderAccepted) && announced.boot != self.boot && announced.age >= self.began
     }

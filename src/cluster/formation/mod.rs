@@ -1,5 +1,6 @@
 //! Decides whether this node may take part in a metadata group, in which one, and which peers it accepts. The inputs are the node's
-//! identity, the latest known membership and the hellos of its peers. This module does no networking, persistence or replication.
+//! identity, the latest known membership and the handshake messages (hellos) of its peers. This module does no networking, persistence or
+//! replication.
 //!
 //! - The group forms only when all configured initial nodes are connected, uninitialized, and have the same settings, including the node
 //!   list. Each node then persists the same set of data directory ids *before* it starts its replica. The cluster id is a hash of the node
@@ -9,8 +10,8 @@
 //! - An empty or different data directory never votes as its node's previous replica. That replica's votes were lost with the old
 //!   directory, and voting again could contradict them. The node waits until the cluster adds the new directory to the membership, which
 //!   gives it a new replica id.
-//! - A data directory that was restored from an older copy lacks state that other nodes rely on. Peers that saw a later generation reject
-//!   it, and the node quarantines it (see `ages`).
+//! - A data directory that was restored from an older copy lacks state that other nodes rely on. Peers that saw a later state of it reject
+//!   it, and the node moves it aside (see [`Generations`]).
 //! - Once the cluster exists, its membership decides who belongs to it, and configuration files do not. The newest membership that a node
 //!   has seen wins, from any source: it was committed, and a node that was offline may know only an older one.
 
@@ -56,27 +57,27 @@ pub enum FormationDecision {
     },
     /// Wait until the cluster adds this node and its data directory. The node must not vote.
     NotMember(NotMember),
-    /// Persist this in the node identity, then call [`Formation::recorded`] and start the metadata replica.
+    /// Persist this record of joining the cluster, then call [`Formation::on_persisted`] and start the metadata group's replica.
     Form(JoinRecord),
     /// Start the metadata replica. The node's membership is already persisted.
     Resume(JoinRecord),
-    /// Quarantine the data directory, which is a stale copy, and start with an empty one.
+    /// Move the data directory aside, because it was restored from an older copy, and start with an empty one.
     Quarantine(FormationError),
     /// Exit with this error.
     Refuse(FormationError),
 }
 
-/// One node's view of cluster formation.
+/// The state machine that decides whether this node forms, joins or resumes a cluster, and which peers it accepts.
 #[derive(Clone, Debug)]
 pub struct Formation {
     settings: FormationSettings,
     identity: NodeIdentity,
     /// The newest known membership of this node's cluster, or `None` while the node is uninitialized.
     membership: Option<Membership>,
-    /// The last hello of each connected peer, including rejected ones.
+    /// The last handshake message of each connected peer, including rejected ones.
     peers: BTreeMap<NodeId, Hello>,
     generations: Generations,
-    /// A peer that has seen a later generation of this node's data directory.
+    /// A peer that has seen a later state of this node's data directory, which proves that the directory is an older copy.
     stale_reported_by: Option<NodeId>,
     /// The address of another process with this node's id.
     duplicate_address: Option<String>,
@@ -90,7 +91,7 @@ impl Formation {
         Self { settings, identity, membership, peers, generations, stale_reported_by: None, duplicate_address: None }
     }
 
-    /// Sets the generations that were read from disk.
+    /// Sets the generation counters that were read from disk. They detect data directories restored from an older copy.
     #[must_use]
     pub fn with_generations(self, generations: Generations) -> Self {
         Self { generations, ..self }
@@ -101,7 +102,7 @@ impl Formation {
         &self.generations
     }
 
-    /// Records that `stored` is durable. Keeps peer generations that were learned in the meantime.
+    /// Records that the data directory generation in `stored` is durable. Keeps peer generations that were learned in the meantime.
     pub fn on_generations_persisted(&mut self, stored: &Generations) {
         self.generations.advance_to(stored);
     }
@@ -116,7 +117,7 @@ impl Formation {
         self.stale_reported_by.is_some() || self.duplicate_address.is_some()
     }
 
-    /// Returns this node's hello.
+    /// Returns this node's handshake message.
     pub fn hello(&self, boot: BootId) -> Hello {
         let claim = self.identity.belongs.as_ref().zip(self.membership.as_ref());
         Hello {
@@ -130,8 +131,8 @@ impl Formation {
         }
     }
 
-    /// Handles a new or changed hello from a peer. The hello counts for [`Formation::decide`] even if it is rejected. A hello from an older
-    /// incarnation of a connected peer is validated but not stored.
+    /// Handles a new or changed handshake message from a peer. The message counts for [`Formation::decide`] even if it is rejected. One
+    /// from an earlier run of a connected peer is validated but not stored.
     ///
     /// # Errors
     /// An error means that no other messages may be exchanged with this peer.
@@ -154,7 +155,8 @@ impl Formation {
         verdict
     }
 
-    /// Checks whether a peer has seen a later generation of this data directory, and records the peer's generation if it was accepted.
+    /// Checks whether a peer's handshake shows that this data directory is an older copy. If the peer was accepted, also records its
+    /// generation counter.
     fn compare_generations(&mut self, hello: &Hello, generations: &Generations, accepted: bool) {
         if generations.last_seen(self.identity.store).is_some_and(|last_seen| self.generations.is_stale(last_seen)) {
             self.stale_reported_by = Some(hello.node);
@@ -173,7 +175,7 @@ impl Formation {
         self.peers.remove(&node);
     }
 
-    /// Records that the result of a `Form` decision is durable.
+    /// Records that this node has durably stored which cluster it belongs to.
     pub fn on_persisted(&mut self, belonging: JoinRecord) {
         self.membership = Some(belonging.membership());
         self.identity.belongs = Some(belonging);
@@ -202,7 +204,7 @@ impl Formation {
         self.membership.as_ref()
     }
 
-    /// Returns the peer's cluster claim if it is within the size limits and consistent.
+    /// Returns the cluster that the peer says it belongs to, if that information is within the size limits and consistent.
     fn valid_claim<'a>(&self, hello: &'a Hello) -> Option<&'a ClusterClaim> {
         hello.claim.as_ref().filter(|claim| hello.is_within_limits() && claim.is_consistent())
     }
@@ -254,7 +256,7 @@ impl Formation {
         }
     }
 
-    /// Returns whether this node has seen a later generation of the peer's data directory.
+    /// Returns whether the peer's data directory is an older copy, because this node has seen a later state of it.
     fn is_peer_stale(&self, hello: &Hello) -> bool {
         let last_seen = self.generations.last_seen(hello.store);
         hello.ages.as_ref().zip(last_seen).is_some_and(|(generations, last_seen)| generations.is_stale(last_seen))
@@ -341,7 +343,7 @@ impl Formation {
             let recorded = enrolled.map(|enrolled| enrolled.store);
             return FormationDecision::NotMember(NotMember { node, data_dir, cluster: formed.cluster, recorded });
         }
-        // If the node still has the replica id from the formation, it is a founder.
+        // If the node still has the replica id assigned when the cluster formed, it is one of the initial nodes.
         let founder = enrolled.map(|enrolled| enrolled.replica) == formed.metadata_group().replicas.get(&node).copied();
         let joined = (!founder).then(|| membership.clone());
         FormationDecision::Form(JoinRecord { formed, joined })

@@ -131,7 +131,7 @@ fn a_wiped_node_joins_as_a_new_replica_once_its_data_directory_is_registered() {
     let group = belonging.metadata_group();
     assert!(group.voters.is_empty() && group.learners.is_empty(), "a joining node learns the voters from the Raft log");
     assert_eq!(group.replicas[&NodeId(3)], ReplicaId(70));
-    // The hello carries the new membership, so the lagging peer accepts it too.
+    // The joining node's handshake carries the new membership, so the lagging peer accepts it too.
     let mut lagging = member(1);
     lagging.on_hello(hello(&wiped)).unwrap();
     assert_eq!(lagging.membership(), Some(&replaced));
@@ -157,7 +157,7 @@ fn a_new_node_joins_once_added_even_though_its_config_lists_an_extra_node() {
     let FormationDecision::Form(belonging) = fourth.decide() else { panic!("the node is a member and should join") };
     assert_eq!(belonging.metadata_group().replicas[&NodeId(4)], ReplicaId(70));
     fourth.on_persisted(belonging);
-    // Its replica first replays entries from before it was added.
+    // The new node's replica first replays entries from before the node was added.
     fourth.update_membership(membership(3, |_| ()));
     assert!(matches!(fourth.decide(), FormationDecision::Resume(_)));
     member_with(1, &added).validate(&hello(&fourth)).unwrap();

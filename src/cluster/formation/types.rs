@@ -48,7 +48,7 @@ impl FormationRecord {
 pub struct MetadataGroup {
     /// The replica of each node.
     pub replicas: BTreeMap<NodeId, ReplicaId>,
-    /// Empty if this node joined later, because it learns the voters from the Raft log.
+    /// The initial voters. Empty if this node joined later, because it learns the voters from the Raft log.
     pub voters: Vec<ReplicaId>,
     pub learners: Vec<ReplicaId>,
 }
@@ -76,7 +76,7 @@ pub struct MembershipEntry {
 /// The cluster membership as of one entry of the metadata group. The membership with the higher index wins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
-    /// The index of that entry, or 0 for the founding membership.
+    /// The metadata group's Raft log index that this membership reflects, or 0 for the initial membership.
     pub applied: Index,
     pub nodes: BTreeMap<NodeId, MembershipEntry>,
 }
@@ -92,7 +92,7 @@ impl Membership {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinRecord {
     pub formed: FormationRecord,
-    /// The membership with which the node joined, or `None` for a founder.
+    /// The membership with which the node joined, or `None` if it was one of the cluster's initial nodes.
     pub joined: Option<Membership>,
 }
 
@@ -116,22 +116,23 @@ pub struct NodeIdentity {
     pub store: DataDirId,
     /// The node that owns the data directory.
     pub node: NodeId,
-    /// `None` while the node is uninitialized.
+    /// The cluster that the node belongs to, or `None` until it forms or joins one.
     pub belongs: Option<JoinRecord>,
 }
 
 /// Hashes of the settings that must match on all nodes. There is one per key, so a mismatch can be named.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingsFingerprint {
-    /// Settings that must always match.
+    /// Settings that must be equal on all nodes for the whole life of the cluster.
     pub lasting: BTreeMap<String, u64>,
-    /// Settings that must match only during formation, such as the node list and the replication factor. Afterwards the cluster state is
-    /// authoritative and configuration files may differ; a joining node's file lists one more node.
+    /// Settings that must be equal on all nodes only until the cluster is formed, such as the node list and the replication factor.
+    /// Afterwards the cluster state is authoritative and configuration files may differ; a joining node's file lists one more node.
     pub founding: BTreeMap<String, u64>,
 }
 
 impl SettingsFingerprint {
-    /// Returns the first key whose hash differs. Includes the formation-only settings if `founding` is set.
+    /// Returns the first setting whose hash differs from `other`. If `founding` is set, also compares the settings that must be equal only
+    /// until the cluster is formed.
     pub fn first_difference(&self, other: &Self, founding: bool) -> Option<String> {
         let differs = |ours: &BTreeMap<String, u64>, theirs: &BTreeMap<String, u64>| {
             let keys: BTreeSet<&String> = ours.keys().chain(theirs.keys()).collect();
@@ -157,7 +158,7 @@ pub struct FormationSettings {
     pub fingerprint: SettingsFingerprint,
 }
 
-/// A node's claim to belong to a cluster.
+/// The part of a node's handshake that states which cluster it belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterClaim {
     pub formed: FormationRecord,
@@ -166,7 +167,7 @@ pub struct ClusterClaim {
 }
 
 impl ClusterClaim {
-    /// Returns whether the cluster id matches the hash of the formation.
+    /// Returns whether the cluster id equals the hash of the listed initial nodes and their data directories.
     pub(super) fn is_consistent(&self) -> bool {
         cluster_id(&self.formed.stores) == self.formed.cluster
     }
@@ -178,18 +179,19 @@ pub struct Hello {
     /// The sender.
     pub node: NodeId,
     pub store: DataDirId,
-    /// The sender's incarnation.
+    /// Identifies the current run of the sender's process.
     pub boot: BootId,
     pub fingerprint: SettingsFingerprint,
-    /// `None` if the sender is uninitialized.
+    /// The cluster that the sender belongs to, or `None` if it has not formed or joined one.
     pub claim: Option<ClusterClaim>,
-    /// The generations that the sender knows, or `None` for older builds. Encoded separately, after the other fields.
+    /// The data directory generation counters that the sender knows, or `None` for older builds. Encoded separately, after the other
+    /// fields.
     #[serde(skip)]
     pub ages: Option<Generations>,
 }
 
 impl Hello {
-    /// Returns whether the hello is within the size limits.
+    /// Returns whether this handshake message is within the size limits.
     pub(super) fn is_within_limits(&self) -> bool {
         let few = |claim: &ClusterClaim| {
             claim.formed.stores.len() <= limits::NODES_MAX

@@ -17,7 +17,7 @@ use super::{apply, placed_cluster};
 use crate::{ClusterCommand, ClusterState, CommandOutcome};
 
 const TENANTS: [&str; 3] = ["a", "b", AUDIT_TENANT];
-/// No grant names this tenant.
+/// A tenant that no generated credential is explicitly granted.
 const UNNAMED: &str = "c";
 const LABELS: [&str; 2] = ["team", "app"];
 /// The label names of each stream. All values are `x`.

@@ -12,8 +12,8 @@ const GRACE_MS: u64 = 3_000;
 const STEP_MS: u64 = 1_000;
 const SHARD_BYTES: u64 = 1 << 30;
 const BYTES_MAX: u64 = 1 << 40;
-/// The number of rounds within which the plan must converge. Each round finishes all running moves, and there are at most this many
-/// replicas.
+/// The number of planning rounds within which no more moves must be proposed. Each round finishes all running moves, and there are at most
+/// this many replicas.
 const ROUNDS_MAX: usize = 200;
 
 #[derive(Clone, Debug)]
@@ -324,7 +324,6 @@ impl ClusterModel {
         self.check_invariants();
     }
 
-    /// Checks the invariants.
     fn check_invariants(&self) {
         let cluster = &self.cluster;
         assert!(self.all_groups_have_quorum(), "a group lost its majority");
@@ -369,7 +368,7 @@ impl ClusterModel {
         panic!("the plan does not converge: {:?}", self.plan());
     }
 
-    /// Checks the conditions that must hold once the plan has converged.
+    /// Checks the replica placement once the planner proposes no more moves.
     fn check_converged(&self) {
         let mut well = true;
         for placement in self.groups() {
@@ -479,7 +478,7 @@ fn a_dead_replica_is_kept_if_there_is_no_spare_node() {
     world.now = 10 * GRACE_MS;
     assert!(world.plan().is_empty());
     world.gone.clear();
-    // Once wiped, the same node can take the new replica.
+    // Once its data directory is replaced, the same node can take the new replica.
     world.try_apply(&ClusterCommand::ReplaceStore { node: NodeId(1), store: DataDirId(77) });
     let proposed_moves = world.plan();
     assert!(

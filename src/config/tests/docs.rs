@@ -78,7 +78,8 @@ impl File {
         Ok(settings)
     }
 
-    /// Returns the keys of the table at the `@` in `shape`, or `None` if there is no table at that position.
+    /// Returns the keys that a TOML table accepts. `shape` is a TOML document with `@` in place of that table's contents. Returns `None` if
+    /// no table is expected there.
     fn fields(self, shape: &str) -> Option<Vec<String>> {
         let refused = self.settings(&shape.replace('@', "no_such_key = 0")).unwrap_err().to_string();
         let (_, expected) = refused.lines().next()?.split_once("unknown field `no_such_key`, expected ")?;

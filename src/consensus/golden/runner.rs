@@ -55,7 +55,7 @@ fn kind(word: &str) -> Result<MessageKind, String> {
 struct Filter {
     link: Option<(ReplicaId, ReplicaId)>,
     kind: Option<MessageKind>,
-    /// Restricts the selection to the first or last match.
+    /// Restricts the selection to the first or last matching message.
     only: Option<Only>,
 }
 

@@ -6,7 +6,7 @@ use super::super::*;
 use crate::entry::RecoveredRaftLog;
 use crate::limits;
 
-/// Looks up the name of a proposal or read by its ticket.
+/// Looks up the name that a test script gave a proposal or read, by its id.
 pub(super) type TicketNames<'a> = &'a dyn Fn(u64) -> String;
 
 fn payload(bytes: &Bytes) -> String {
@@ -87,7 +87,8 @@ pub(super) fn kind(kind: MessageKind) -> &'static str {
     }
 }
 
-/// Formats a message context. A read round is shown by its counter, the last of its four numbers.
+/// Formats the `context` field of a Raft message. The id of a batch of linearizable reads is shown as its counter, the last of its four
+/// numbers.
 fn round(context: &[u8]) -> String {
     match context.len() {
         0 => String::new(),

@@ -81,8 +81,8 @@ impl Replica {
         }
     }
 
-    /// Applies the difference from the previous membership, which always suffices on a leader. A replica that did not know the previous
-    /// membership adopts `target` outright.
+    /// Changes raft-rs's membership to `target` by applying the difference from the previous membership, which always suffices on a leader.
+    /// A replica that did not know the previous membership adopts `target` outright.
     fn switch_to(&mut self, target: &Members) {
         let step = changes::step(&self.members, target);
         let _ = self.raw.apply_conf_change(&step);

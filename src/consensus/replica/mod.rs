@@ -39,12 +39,12 @@ use crate::mutant;
 pub use self::start::{Knobs, ReplicaOptions, hard_state_after_snapshot};
 pub use self::status::{PeerState, PeerStatus, ReplicaStatus};
 
-/// A `Ready` that is waiting for its own write or an earlier one to become durable.
+/// A batch of raft-rs output (a `Ready`) that is waiting for its own write or an earlier one to become durable.
 struct PendingReady {
     number: u64,
-    /// Whether it has its own write, and so gets a `Persisted` event.
+    /// Whether this batch has its own WAL write, and so gets a `Persisted` event.
     writes: bool,
-    /// The term that is durable once this `Ready` completes.
+    /// The Raft term that is durable once this batch's write completes.
     term: Term,
     messages: Vec<eraftpb::Message>,
 }
@@ -63,9 +63,9 @@ struct PendingFetch {
 /// One replica of a Raft group. See the `consensus` module docs for its guarantees.
 pub struct Replica {
     shard: ShardId,
-    /// The membership as of the last emitted entry.
+    /// The membership as of the last committed entry that was passed to the caller.
     members: Members,
-    /// The membership from each index on. The first is that of the newest snapshot.
+    /// The group's membership, by the Raft log index from which it applies. The first is that of the newest snapshot.
     configurations: BTreeMap<Index, Members>,
     knobs: Knobs,
     raw: RawNode<RaftLogStorage>,
@@ -89,11 +89,11 @@ pub struct Replica {
     offers: BTreeMap<ReplicaId, u32>,
     /// The last snapshot offer that was reported to the caller.
     offered: Option<(ReplicaId, Position)>,
-    /// The last entry emitted for applying.
+    /// The last committed entry that was passed to the caller to apply.
     emitted: Index,
-    /// A `TimeoutNow` from the leader that cannot be handled yet.
+    /// A leadership transfer request (`TimeoutNow`) from the leader that cannot be handled yet.
     deferred_timeout_now: Option<RaftMessage>,
-    /// The remaining ticks during which the pre-vote tie-break in `tie_break` applies.
+    /// The remaining ticks during which, if two replicas request pre-votes at once, the less up-to-date one yields.
     tie_break_ticks: usize,
 }
 
@@ -108,7 +108,8 @@ impl Replica {
     /// must be as of that index.
     ///
     /// # Errors
-    /// Returns `InvalidOptions` if the membership is inconsistent, and `RecoveredRaftLog` if the log has gaps or does not cover `applied`.
+    /// Returns `InvalidOptions` if the membership is inconsistent, and `InvalidRecoveredLog` if the log has gaps or does not cover
+    /// `applied`.
     pub fn new(options: ReplicaOptions, recovered: RecoveredRaftLog, applied: Index) -> Result<Self, ConsensusError> {
         let ReplicaOptions { shard, id, members, boot, incarnation, seed, knobs } = options;
         members.check().map_err(|why| ConsensusError::InvalidOptions { shard, why })?;
@@ -326,7 +327,7 @@ impl Replica {
         }
     }
 
-    /// Associates `ticket` with the last entry of the log.
+    /// Records the caller's proposal id for the entry just appended, so that it can be reported when the entry commits.
     fn await_commit(&mut self, ticket: u64) {
         let proposal = Proposal { term: self.term(), ticket };
         let before = self.proposals.insert(self.last_index(), proposal);
@@ -352,7 +353,7 @@ impl Replica {
             self.shard
         );
         let mut writes = true;
-        // Also release any following `Ready` without writes, which waited only to preserve the order.
+        // Also complete any following raft-rs `Ready` batches without writes, which waited only to preserve the order.
         while writes {
             let pending = self.pending.pop_front().expect("the queue was checked to be nonempty");
             self.release(pending, effects);
@@ -443,8 +444,8 @@ impl Replica {
     }
 
     fn begin_reads(&mut self) {
-        // raft-rs drops reads before the first commit of a term. Once a round has started, heartbeats carry it until a majority responds or
-        // leadership is lost.
+        // raft-rs drops reads before the leader's first commit in a term. Once it has accepted a read, heartbeats repeat the leadership
+        // check until a majority responds or leadership is lost.
         if self.role() == Role::Leader
             && self.raw.raft.commit_to_current_term()
             && let Some(context) = self.reads.begin()

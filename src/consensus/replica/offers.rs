@@ -17,7 +17,7 @@ use crate::id::{Index, ReplicaId, Term};
 use crate::limits;
 
 impl Replica {
-    /// Records a durable snapshot as the one to offer.
+    /// Records a durable snapshot as the one to offer to lagging followers.
     pub(super) fn snapshot_written(&mut self, through: Index) {
         assert!(through <= self.applied(), "{}: snapshot index {through} is not applied", self.shard);
         if through <= self.raw.store().snapshot_position().index {
@@ -39,7 +39,7 @@ impl Replica {
         }
     }
 
-    /// Handles a validated snapshot offer.
+    /// Handles a leader's message that this replica should catch up from a snapshot. The message has been validated.
     pub(super) fn receive_offer(
         &mut self,
         offer: RaftMessage,

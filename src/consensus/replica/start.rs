@@ -9,7 +9,7 @@ use crate::entry::{EntryKind, HardState, Members, Position, RecoveredRaftLog};
 use crate::id::{BootId, Incarnation, Index, ReplicaId, ShardId, Term};
 use crate::limits;
 
-/// Raft tuning parameters. The defaults are the limits of the same names.
+/// Raft tuning parameters. The defaults are the constants of the same names in `limits`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Knobs {
     /// The minimum ticks without a leader before a replica campaigns. The timeout is random in `[election_ticks, 2 * election_ticks)`.
@@ -22,7 +22,7 @@ pub struct Knobs {
     pub inflight_appends_max: usize,
     /// The maximum uncommitted payload bytes on a leader.
     pub uncommitted_bytes_max: u64,
-    /// The maximum entry bytes in one `Apply`.
+    /// The maximum bytes of committed entries passed to the state machine at once.
     pub apply_bytes_max: u64,
 }
 
@@ -48,9 +48,9 @@ pub struct ReplicaOptions {
     /// group's initial membership, or empty for a replica that was added later. Such a replica follows any leader and learns the membership
     /// from the first change in the log.
     pub members: Members,
-    /// The incarnation of the process.
+    /// Identifies the current run of the node's process.
     pub boot: BootId,
-    /// The incarnation of the replica within the process.
+    /// Counts the restarts of this replica within the process.
     pub incarnation: Incarnation,
     /// The seed for election timeouts.
     pub seed: u64,

@@ -50,7 +50,7 @@ pub struct ReplicaStatus {
     /// The last entry known to be durable locally.
     pub persisted: Index,
     pub last: Index,
-    /// The payload bytes in memory.
+    /// The total payload size of the Raft log entries held in memory.
     pub log_bytes: usize,
     pub proposals_waiting: usize,
     pub reads_waiting: usize,
