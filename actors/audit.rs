@@ -57,11 +57,11 @@ pub struct AuditEvent {
 
 #[derive(Debug)]
 pub enum AuditMessage {
-    /// An event and its timestamp.
+    /// An event to record, and its timestamp in nanoseconds since the Unix epoch.
     Event(i64, AuditEvent),
-    /// Sends the pending events.
+    /// Sends the pending audit events to an ingester.
     Tick,
-    /// A batch was submitted. `false` means that it must be retried.
+    /// Reports that the submission of a batch of audit records has finished. `false` means that it must be retried.
     Sent(bool),
 }
 
@@ -120,7 +120,7 @@ pub struct AuditWriterState {
     arguments: AuditWriterArguments,
     /// Unsent events, each with the timestamp of its first occurrence and a count.
     pending: BTreeMap<AuditEvent, (i64, u64)>,
-    /// The batch being sent, with its idempotency key.
+    /// The batch of audit records being sent, with its idempotency key.
     sending: Option<(String, Bytes)>,
     in_flight: bool,
     number: u64,
@@ -201,7 +201,7 @@ impl AuditWriterState {
                     | IngestStatus::TimedOut
                     | IngestStatus::Malformed(ProtocolError::RateLimited { .. } | ProtocolError::OutOfMemory)
             );
-            // The send fails only if this incarnation of the actor has stopped.
+            // The send fails only if this run of the actor has ended.
             let _ = myself.cast(AuditMessage::Sent(!again));
         });
     }

@@ -22,14 +22,14 @@ use crate::supervision::Address;
 pub struct PeerCall {
     pub from: NodeId,
     pub body: Bytes,
-    /// Sends the response. Dropping it tells the peer that there is none.
+    /// Sends the response to the peer. If it is dropped unused, the peer learns that no response will come.
     pub answer: RpcResponder,
 }
 
-/// Serves one peer method. It runs on the link's actor, so it must not block.
+/// Serves one RPC method for other nodes. It runs on the actor of the connection to the caller, so it must not block.
 pub type PeerMethodHandler = Arc<dyn Fn(PeerCall) + Send + Sync>;
 
-/// Two handlers were registered for one peer method.
+/// Two services registered a handler for the same node-to-node RPC method.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the peer method {method:?} is registered by both the `{first}` and the `{second}` service")]
 pub struct DuplicatePeerMethod {
@@ -38,7 +38,7 @@ pub struct DuplicatePeerMethod {
     second: &'static str,
 }
 
-/// The handler of each peer method, with the name of the service that registered it.
+/// The handler of each node-to-node RPC method, with the name of the service that registered it.
 #[derive(Clone, Default)]
 pub struct PeerMethods(BTreeMap<Method, (&'static str, PeerMethodHandler)>);
 
@@ -67,7 +67,7 @@ impl PeerMethods {
     }
 }
 
-/// Handles everything that arrives on this node's links.
+/// Handles all messages that this node receives from other nodes.
 pub struct PeerHandler {
     context: NodeContext,
     metadata: Address<MetadataMessage>,
@@ -118,7 +118,7 @@ impl Inbound for PeerHandler {
         let state = &self.context.state;
         let mut announcement = state.announcement(self.context.env.clock.now());
         announcement.http = metadata::http_address(&self.context);
-        // A node with a full disk cannot seal. It announces no pressure, so that its peers continue without it.
+        // A node with a full disk cannot seal its heads. It reports no memory pressure, so that its peers do not slow down writes for it.
         if state.disk().check_space().is_ok() {
             let limits = shards::head_limits(&self.context);
             announcement.pressure = limits.pressure(state.shards().heads(&limits));

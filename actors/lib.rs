@@ -1,4 +1,4 @@
-//! The running system: actors that carry out what the core of `millpond` decides.
+//! The actors of a running node. They perform the I/O for the decision logic in the `millpond` crate.
 
 pub mod audit;
 pub mod backup;

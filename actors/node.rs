@@ -1,8 +1,7 @@
 //! The list of a node's services, and `node`, the root of the supervision tree.
 //!
-//! Services start in list order and stop in reverse order. The log writer is first, because every replica needs it. The listeners are
-//! last, so that no client is accepted before it can be served. If a vital actor exhausts its restart budget, the node exits with
-//! code 70.
+//! Services start in list order and stop in reverse order. The WAL writer is first, because every replica needs it. The listeners are last,
+//! so that no client is accepted before it can be served. If a vital actor exhausts its restart budget, the node exits with code 70.
 
 use millpond::cluster::{Generations, NodeIdentity};
 use millpond::limits;

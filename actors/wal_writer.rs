@@ -35,14 +35,14 @@ pub enum WalWriterMessage {
         shard: ShardId,
         replica: ReplicaId,
         incarnation: Incarnation,
-        /// The replica's identifier for this write.
+        /// An id that the replica chose for this write. The reply repeats it.
         number: u64,
         op: RaftLogOp,
         reply: SelfRef<ReplicaMessage>,
     },
-    /// Sent when a replica actor starts. Replies with the stored Raft log and drops pending requests of older incarnations.
+    /// Sent when a replica actor starts. Replies with the stored Raft log and drops pending requests from earlier runs of that actor.
     Open { shard: ShardId, replica: ReplicaId, incarnation: Incarnation, reply: SelfRef<ReplicaMessage> },
-    /// Allows the WAL to discard entries that a registered snapshot covers.
+    /// Allows the WAL to discard Raft entries that a durable snapshot covers.
     Trim {
         shard: ShardId,
         replica: ReplicaId,
@@ -51,7 +51,7 @@ pub enum WalWriterMessage {
     },
     /// Discards the Raft log of a permanently removed replica. No incarnation of the replica is running.
     Forget { shard: ShardId, replica: ReplicaId },
-    /// Reads entries that are no longer in memory, for a slow follower.
+    /// Reads Raft entries that are no longer in memory, for a slow follower.
     Read {
         shard: ShardId,
         from: Index,
@@ -59,7 +59,7 @@ pub enum WalWriterMessage {
         through: Index,
         /// Reading stops at this many payload bytes.
         bytes_max: u64,
-        /// The replica's identifier for this read.
+        /// An id that the replica chose for this read. The reply repeats it.
         number: u64,
         reply: SelfRef<ReplicaMessage>,
     },
@@ -69,7 +69,7 @@ pub enum WalWriterMessage {
     Retry,
 }
 
-/// The result of a group commit, together with the WAL that it borrowed.
+/// The result of a group commit (one write and sync for many shards), together with the WAL that it borrowed.
 pub struct Committed {
     wal: Wal,
     outcome: Result<GroupCommit, StorageError>,
@@ -114,7 +114,7 @@ pub struct WalWriterState {
     waiting: VecDeque<WalWriterMessage>,
     /// Writes that did not fit on the full disk. They are retried while consensus continues.
     deferred: VecDeque<WalWriterMessage>,
-    /// Whether a `Retry` is scheduled.
+    /// Whether a timer is already set to retry the writes that were deferred because the disk was full.
     retry_scheduled: bool,
     /// Whether to run WAL maintenance even with nothing to write, because the disk was full and may have free space again.
     needs_space_check: bool,
@@ -221,7 +221,8 @@ impl WalWriterState {
         group
     }
 
-    /// Returns whether the message comes from an older incarnation of a replica. The newer one has read the Raft log without this write.
+    /// Returns whether the message comes from a replica actor that has since restarted. The restarted actor has read the Raft log without
+    /// this write.
     fn is_stale(&self, message: &WalWriterMessage) -> bool {
         match message {
             WalWriterMessage::Persist { shard, incarnation, .. } => {

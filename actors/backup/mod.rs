@@ -48,7 +48,7 @@ pub enum BackupMessage {
     },
     /// Checks whether a scheduled backup is due.
     Tick,
-    /// The start time of the newest backup in the scheduled store, in nanoseconds since the Unix epoch.
+    /// Reports the start time of the newest backup in the object store for scheduled backups, in nanoseconds since the Unix epoch.
     NewestLoaded(Result<Option<i64>, BackupStoreError>),
     Ended(Result<BackupManifest, BackupRunError>),
 }
@@ -129,14 +129,14 @@ struct RunningBackup {
     task: JoinHandle<()>,
 }
 
-/// The cached start time of the newest backup in the scheduled store, in nanoseconds since the Unix epoch.
+/// The cached start time of the newest backup in the object store for scheduled backups, in nanoseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NewestBackup {
     /// Another node may have made a backup since the last lookup.
     Unknown,
-    /// A lookup is in progress.
+    /// The object store is being searched for the newest backup.
     Loading,
-    /// `None` if there is no backup.
+    /// The start time of the newest backup, or `None` if there is no backup.
     Known(Option<i64>),
 }
 
@@ -170,7 +170,7 @@ impl Actor for BackupActor {
     ) -> Result<(), ActorError> {
         match message {
             BackupMessage::Begin { url, reply } => {
-                // A caller that stopped waiting can find the backup in the report.
+                // A caller that stopped waiting can find the backup in this node's backup status.
                 let _ = reply.send(state.begin(url, None));
             }
             BackupMessage::Tick => state.tick(),
@@ -206,7 +206,7 @@ impl BackupState {
             let work = tokio::spawn(run_and_expire(context, to, of, done, keep));
             let _abort = AbortOnDrop(work.abort_handle());
             let outcome = work.await.unwrap_or_else(|error| Err(BackupRunError::Interrupted(error.to_string())));
-            // If this incarnation of the actor has stopped, the backup was abandoned.
+            // If this run of the actor has ended, the backup was abandoned.
             let _ = myself.cast(BackupMessage::Ended(outcome));
         });
         self.running = Some(RunningBackup { job, url, progress, task });
@@ -281,7 +281,7 @@ impl BackupState {
         let (myself, url) = (self.myself.clone(), url.clone());
         tokio::spawn(async move {
             let look = async { Ok(open(url).await?.newest(cluster).await?.map(|manifest| manifest.began)) };
-            // The send fails only if this incarnation of the actor has stopped.
+            // The send fails only if this run of the actor has ended.
             let _ = myself.cast(BackupMessage::NewestLoaded(look.await));
         });
     }
@@ -308,7 +308,7 @@ impl BackupState {
     }
 }
 
-/// Converts retention settings to their manifest form.
+/// Converts retention settings to the form in which a backup manifest stores them.
 fn retention_entry(settings: &RetentionSettings) -> RetentionEntry {
     let RetentionSettings { age, bytes, rules } = settings;
     let rule = |rule: &RetentionRuleConfig| RuleEntry {

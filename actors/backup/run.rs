@@ -44,10 +44,10 @@ pub enum BackupRunError {
     #[error("cannot back up {shard}: {why}")]
     Shard {
         shard: ShardId,
-        /// The error of the last attempt.
+        /// The error of the last attempt to back up the shard.
         why: String,
     },
-    /// This node may not have the latest tokens and limits.
+    /// This node's replica of the metadata group is behind, so it may not have the latest tokens and tenant limits.
     #[error(
         "this node is not up to date with the metadata group, so it cannot back up tokens and limits: use another node"
     )]
@@ -76,7 +76,7 @@ pub(super) struct BackupJob {
     pub(super) began: i64,
 }
 
-/// Tracks a backup's progress per shard and publishes the totals to the report.
+/// Tracks a backup's progress per shard and publishes the totals in the node's backup status.
 #[derive(Clone, Debug)]
 pub(super) struct BackupProgress {
     shards: Arc<Mutex<BTreeMap<ShardId, BackupCounts>>>,
@@ -189,7 +189,7 @@ pub(super) async fn expire_old_backups(
 enum AttemptError {
     /// A retry may succeed.
     Retry(String),
-    /// A node's file is missing or does not match its manifest.
+    /// A segment file on the source node is missing or does not match the snapshot's manifest.
     Damaged(String),
     /// A retry would not help.
     Fatal(BackupRunError),
@@ -302,7 +302,7 @@ fn entry_of(step: &SegmentAction) -> &SegmentEntry {
 #[derive(Clone, Copy)]
 struct UploadedSegment {
     entry: SegmentEntry,
-    /// Whether it was read from a replica other than the leader.
+    /// Whether the segment was read from a replica other than the leader.
     from_other_replica: bool,
 }
 
@@ -319,7 +319,8 @@ impl BackupSource<'_> {
         self.node == self.context.env.node
     }
 
-    /// Asks the leader to snapshot all acknowledged records and lease the files. Returns `None` if the shard is empty.
+    /// Asks the leader to snapshot all acknowledged records and to protect the files from deletion with a lease. Returns `None` if the
+    /// shard is empty.
     async fn seal(&self) -> Result<Option<SnapshotManifest>, AttemptError> {
         let sealed = if self.is_local() {
             seal::sealed(self.context, self.node, self.shard)
@@ -377,7 +378,7 @@ impl BackupSource<'_> {
         Err(AttemptError::Retry(reasons.join("; ")))
     }
 
-    /// Asks the source node to scrub one of its segments.
+    /// Asks the source node to scrub (verify and repair) one of its segments.
     async fn request_scrub(&self, offset: Offset) {
         if self.is_local() {
             return seal::scrub_segment(self.context, self.shard, offset);
@@ -388,7 +389,8 @@ impl BackupSource<'_> {
         drop(call.await);
     }
 
-    /// Uploads this node's segment with the same records as the leader's `entry`. Its bytes may differ. Returns the uploaded segment.
+    /// Uploads the source node's segment that has the same records as the leader's `entry`. Its bytes may differ. Returns the uploaded
+    /// segment.
     async fn upload_equivalent(&self, entry: SegmentEntry, store: &BackupStore) -> Result<SegmentEntry, AttemptError> {
         let manifest = if self.is_local() {
             let (reply, manifest) = oneshot();

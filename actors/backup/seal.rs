@@ -26,7 +26,7 @@ use crate::messages::{ReadRefusal, ReplicaMessage};
 use crate::shards::scrubber::{ScrubberMessage, SuspectFile, scrubber_address};
 use crate::shards::transfer::source;
 
-/// The timeout for reading a replica's view.
+/// How long to wait for a replica to return a view of its head and segments.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Handles a peer's request. Responds to a seal request with the snapshot manifest once the shard is sealed, and to a scrub request
@@ -60,7 +60,7 @@ pub fn scrub_segment(context: &NodeContext, shard: ShardId, offset: Offset) {
     let _ = scrubber_address(context, shard).cast(ScrubberMessage::Check(SuspectFile::Segment(offset)));
 }
 
-/// Seals a shard that this node leads, and leases its newest snapshot to node `from`.
+/// Seals the head of a shard that this node leads. Returns the newest snapshot, whose files are kept while node `from` reads them.
 ///
 /// # Errors
 /// Fails if this node does not lead the shard or cannot seal it at the moment.

@@ -30,7 +30,7 @@ const RETIRED: &str = "retired";
 const SEGMENTS: &str = "segments";
 const RESTORES: &str = "restores";
 
-/// Advice appended to errors. Without credentials in the environment, the client tries the host's instance role, which fails with an
+/// Advice appended to S3 errors if the environment has no credentials. The client then tries the host's instance role, which fails with an
 /// obscure error.
 const NO_CREDENTIALS: &str =
     "; the node has no credentials for S3: start it with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
@@ -52,7 +52,7 @@ pub enum BackupStoreError {
     #[error("cannot {action} {name} in {url}: {source}{advice}")]
     BackupStore {
         action: &'static str,
-        /// The object or directory, relative to the URL.
+        /// The path of the object or directory, relative to the backup store's URL.
         name: String,
         url: String,
         source: Box<object_store::Error>,
@@ -61,30 +61,30 @@ pub enum BackupStoreError {
     },
     #[error("cannot open {url}: {why}")]
     Open { url: String, why: String },
-    /// An object has invalid content.
-    #[error("{url}: {source}")]
+    /// An object in the backup store cannot be decoded or is invalid.
+    #[error("cannot use the backup data in {url}: {source}")]
     Content { url: String, source: Box<BackupError> },
     #[error("{name} does not exist in {url}")]
     Missing {
         url: String,
-        /// The object, relative to the URL.
+        /// The path of the object, relative to the backup store's URL.
         name: String,
     },
     /// The stored object's size differs from the uploaded size.
     #[error("incomplete upload: {url} has {found} of the {bytes} bytes of {name}")]
     IncompleteUpload {
         url: String,
-        /// The object, relative to the URL.
+        /// The path of the object, relative to the backup store's URL.
         name: String,
-        /// The stored size.
+        /// The number of bytes that the stored object has.
         found: u64,
-        /// The uploaded size.
+        /// The number of bytes that were uploaded.
         bytes: u64,
     },
     /// The data to upload does not match the snapshot's manifest.
     #[error("{name} was not uploaded: its hash does not match the manifest")]
     HashMismatch {
-        /// The object, relative to the URL.
+        /// The path of the object, relative to the backup store's URL.
         name: String,
     },
 }
@@ -299,7 +299,7 @@ impl BackupStore {
         Ok(BackupCatalogue { live, retired, files })
     }
 
-    /// Retires a backup. Its segments are kept for a grace period.
+    /// Marks a backup for deletion by moving its manifest to `retired/`. Its segments are kept for a grace period.
     pub async fn retire(&self, id: &str) -> Result<(), BackupStoreError> {
         let name = format!("{id}.json");
         let bytes = self.get(BACKUPS, &name).await?;
@@ -307,7 +307,7 @@ impl BackupStore {
         self.remove(BACKUPS, &name).await
     }
 
-    /// Deletes a retired manifest.
+    /// Deletes the manifest of an expired backup from `retired/`.
     pub async fn delete_retired(&self, id: &str) -> Result<(), BackupStoreError> {
         self.remove(RETIRED, &format!("{id}.json")).await
     }
@@ -393,7 +393,7 @@ pub struct Upload {
 }
 
 impl Upload {
-    /// Appends the next chunk. Waits while the maximum number of parts is in flight.
+    /// Appends the next chunk of the segment. Waits while the multipart upload has the maximum number of parts in flight.
     pub async fn push(&mut self, chunk: &[u8]) -> Result<(), BackupStoreError> {
         self.hash.update(chunk);
         self.bytes += chunk.len() as u64;

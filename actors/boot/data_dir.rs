@@ -15,7 +15,7 @@ use crate::metadata::{StoredGenerations, StoredIdentity};
 use crate::shards::local_replicas::{LocalReplicaState, LocalReplicas};
 use crate::supervision::ActorError;
 
-/// Reduces a random `u64` to at most about a millisecond, in nanoseconds.
+/// The right shift that turns a random `u64` into the offset added to a boot id: at most about a millisecond, in nanoseconds.
 const BOOT_SPREAD_SHIFT: u32 = 44;
 
 /// The recovered contents of a data directory.
@@ -26,7 +26,7 @@ pub struct DataDir {
     pub registry: Registry,
     /// The node's identity, and the boot id of this run.
     pub identity: StoredIdentity,
-    /// The generation of this directory, and the last known generations of the peers' directories.
+    /// The counters that detect a data directory restored from an older copy: this directory's, and the last known ones of the peers.
     pub generations: Generations,
     /// The number of shards that the cluster was formed with, if this node knows it.
     pub shards: Option<u32>,
@@ -34,7 +34,7 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Recovers the directory and records a new boot id in it. Blocks. `now` is the node's clock.
+    /// Recovers the data directory and records a new boot id in it. Blocks. `now` is the node's clock.
     pub fn open(
         disk: &Arc<dyn Disk>,
         node: NodeId,
@@ -90,7 +90,8 @@ impl DataDir {
     }
 }
 
-/// Opens the registry. If it marks the directory as a stale copy, quarantines all contents and opens a new registry.
+/// Opens the registry (the node's local key-value file). If it marks the data directory as a stale copy, moves all contents aside and opens
+/// a new registry.
 fn open_registry(disk: &Arc<dyn Disk>) -> Result<Registry, BootError> {
     let mut registry = Registry::open(disk)?;
     let Some(reason) = registry.quarantine_reason()? else { return Ok(registry) };

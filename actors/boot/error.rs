@@ -26,14 +26,14 @@ pub enum BootError {
          and run `millpond node replace`"
     )]
     WalMissing { cluster: ClusterId, node: NodeId },
-    /// The newest WAL file that the registry has recorded is missing.
+    /// The newest WAL file that this node is known to have created is missing.
     #[error(
         "part of the WAL is missing: `wal` is older than the rest of the data directory. It may have been restored from a \
          backup, or one of its files was deleted. If you still have the current WAL, put it back and start again. Otherwise give \
          node {node} an empty data directory and run `millpond node replace`"
     )]
     WalOutdated { node: NodeId },
-    /// The contents of a stale data directory cannot be quarantined.
+    /// The data directory is a stale copy, and moving its contents aside failed.
     #[error(
         "this data directory is a stale copy, and its contents cannot be quarantined: {0}. Move them away and start again"
     )]
@@ -44,13 +44,13 @@ pub enum BootError {
          The number cannot change: set `shards = {formed}` on every node"
     )]
     ShardCount { formed: u32, configured: u32 },
-    /// The registry cannot be read.
+    /// The registry (the node's local key-value file) cannot be read.
     #[error(transparent)]
     Registry(#[from] SnapshotError),
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// The admin key cannot be read or created.
-    #[error("{dir}/admin.key: {source}")]
+    #[error("cannot read or create {dir}/admin.key: {source}")]
     AdminKey { dir: String, source: io::Error },
     #[error("cannot listen on {address} for {what}: {source}{}", listen_advice(source))]
     Listen { address: String, what: &'static str, source: io::Error },

@@ -13,16 +13,16 @@ use crate::env::{Env, Pool, on_panic};
 use crate::messages::ReplicaMessage;
 use crate::supervision::SelfRef;
 
-/// The job queue of one group's directory. Cheap to clone.
+/// The queue that serializes file work in one Raft group's directory. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct GroupDir(Arc<tokio::sync::Mutex<()>>);
 
-/// The job queues of all groups. They live as long as the node, so they also survive restarts of a supervisor. Cheap to clone.
+/// The file job queues of all Raft groups. They live as long as the node, so they also survive restarts of a supervisor. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct GroupDirs(Arc<Mutex<BTreeMap<ShardId, GroupDir>>>);
 
 impl GroupDirs {
-    /// Returns the queue of a group, creating it on first use.
+    /// Returns the file job queue of a Raft group, creating it on first use.
     pub fn of(&self, shard: ShardId) -> GroupDir {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(shard).or_default().clone()
     }
@@ -95,7 +95,7 @@ impl GroupDir {
         outcome.await.ok()
     }
 
-    /// Queues a job for the directory. Jobs reach the pool one at a time, in arrival order.
+    /// Queues a job for the Raft group's directory. Jobs reach the thread pool one at a time, in arrival order.
     fn enqueue(&self, env: &Env, pool: Pool, work: impl FnOnce() + Send + 'static) {
         let dir = Arc::clone(&self.0);
         match Arc::clone(&dir).try_lock_owned() {

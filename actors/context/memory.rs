@@ -16,9 +16,9 @@ use crate::metrics::Metrics;
 #[derive(Clone, Debug)]
 pub struct MemoryPools {
     pub plan: MemoryPlan,
-    /// For ingest requests, until their outcome is known.
+    /// The memory for ingest requests, reserved until their outcome is known.
     pub requests: MemoryPool,
-    /// For queries, until their responses are sent.
+    /// The memory for queries, reserved until their responses are sent.
     pub queries: MemoryPool,
 }
 
@@ -127,7 +127,7 @@ impl MemoryReservation {
         self.bytes = bytes;
     }
 
-    /// Releases everything above `bytes`.
+    /// Shrinks the reservation to at most `bytes`, returning the rest to the pool.
     pub fn shrink_to(&mut self, bytes: u64) {
         let back = self.bytes.saturating_sub(bytes);
         self.pool.0.used.fetch_sub(back, Ordering::Relaxed);

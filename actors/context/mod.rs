@@ -31,13 +31,13 @@ pub struct NodeContext {
     pub build: Arc<Build>,
     /// The id of this node's data directory.
     pub data_dir_id: DataDirId,
-    /// The job queues for the directories of local replicas.
+    /// The queues that serialize file work in the directory of each local replica.
     pub group_dirs: GroupDirs,
     /// The clock, randomness, disk, network and thread pools.
     pub env: Env,
     /// The supervision tree.
     pub tree: TreeHandle,
-    /// The shared state: shard status, peers, disk, time and tenant rates.
+    /// The state that the node's actors share: shard status, peers, disk, time and tenant rates.
     pub state: NodeState,
     /// The actor that writes the node's WAL.
     pub log_writer: Address<WalWriterMessage>,
@@ -46,7 +46,7 @@ pub struct NodeContext {
     /// The memory pools for ingest requests and queries.
     pub memory: MemoryPools,
     pub metrics: Arc<Metrics>,
-    /// The leases and limits of snapshot transfers.
+    /// The limits on snapshot transfers, and the leases that keep files from being deleted while a peer fetches them.
     pub transfers: Transfers,
     /// A single permit: only one shard led by this node is compacted at a time.
     pub compaction_permit: Arc<Semaphore>,

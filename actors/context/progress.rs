@@ -8,7 +8,7 @@ use millpond::limits;
 use millpond_api::moves::{TransferKind, TransferReport};
 use tokio::time::Instant;
 
-/// The number of samples kept within the window over which the rate is measured.
+/// The number of samples kept within the time window over which a transfer's rate is measured.
 const SAMPLES: u32 = 8;
 
 #[derive(Debug)]
@@ -19,11 +19,11 @@ struct TrackedTransfer {
     samples: VecDeque<(Instant, u64)>,
 }
 
-/// The running transfers to this node. Cheap to clone.
+/// Tracks the snapshots and repair files that this node is downloading from peers. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct TransferTracker(Arc<Mutex<BTreeMap<u64, TrackedTransfer>>>);
 
-/// Keeps one transfer listed until it is dropped.
+/// A handle that updates one transfer's progress. Dropping it removes the transfer from the status report.
 #[derive(Debug)]
 pub struct TransferProgress {
     tracker: TransferTracker,

@@ -1,10 +1,10 @@
-//! Shares the node's on-disk registry between actors. It is used by one worker thread at a time.
+//! Shares the registry (the node's local key-value file) between actors. It is used by one worker thread at a time.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use millpond::storage::registry::Registry;
 
-/// A shared handle to the registry. Cheap to clone.
+/// A shared handle to the registry, the node's local key-value file. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct SharedRegistry(Arc<Mutex<Registry>>);
 

@@ -17,7 +17,8 @@ use tokio::time::Instant;
 
 use super::progress::TransferTracker;
 
-/// The leases and limits of a node's transfers. Cheap to clone.
+/// The limits on file transfers between this node and its peers, and the leases that keep files from being deleted meanwhile. Cheap to
+/// clone.
 #[derive(Clone, Debug)]
 pub struct Transfers {
     shared: Arc<TransferState>,
@@ -58,7 +59,7 @@ impl Transfers {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Wraps `disk` so that leased files cannot be deleted.
+    /// Wraps `disk` so that files cannot be deleted while a peer holds a lease to fetch them.
     #[must_use]
     pub fn protect_leased_files(&self, disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
         Arc::new(LeasedDisk { disk, transfers: self.clone() })
@@ -84,7 +85,7 @@ impl Transfers {
         self.shared.leases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tells the rate limiters that this node is ingesting.
+    /// Records that this node is ingesting, which turns on the bandwidth limits for transfers.
     pub fn record_ingest(&self) {
         let now = self.now();
         for limiter in [&self.shared.fetching, &self.shared.serving] {
@@ -112,12 +113,12 @@ impl Transfers {
         Arc::clone(&self.shared.reads)
     }
 
-    /// Returns the permits for seals that the backups of peers are waiting for.
+    /// Returns the semaphore that limits how many heads this node seals at once for backups run by peers.
     pub(crate) fn seals(&self) -> Arc<Semaphore> {
         Arc::clone(&self.shared.seals)
     }
 
-    /// Returns the permits, one per byte, for segments fetched from a leader and not yet verified.
+    /// Returns the semaphore, with one permit per byte, that limits the segments fetched from a leader and not yet verified.
     pub(crate) fn fetched(&self) -> Arc<Semaphore> {
         Arc::clone(&self.shared.fetched)
     }
@@ -132,7 +133,7 @@ fn lock(limiter: &Mutex<RateLimiter>) -> MutexGuard<'_, RateLimiter> {
     limiter.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A disk that refuses to delete leased files.
+/// A disk that refuses to delete files while a peer holds a lease to fetch them.
 #[derive(Debug)]
 struct LeasedDisk {
     disk: Arc<dyn Disk>,

@@ -14,21 +14,21 @@ use crate::supervision::RestartPolicy;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Knobs {
     pub consensus: consensus::Knobs,
-    /// The maximum raw size of one part of a request. A larger record gets a part of its own.
+    /// The maximum uncompressed size of one part (a batch of a request's records for one shard). A larger record gets a part of its own.
     pub part_bytes_max: usize,
-    /// The maximum bytes of sub-batches that an ingester puts into one Raft entry. A larger part gets an entry of its own.
+    /// The maximum bytes of request parts that an ingester puts into one Raft entry. A larger part gets an entry of its own.
     pub entry_bytes_max: usize,
-    /// The maximum number of unacknowledged entries per shard in an ingester.
+    /// The maximum number of unacknowledged Raft entries per shard in an ingester.
     pub entries_in_flight_max: usize,
-    /// The maximum size of one group commit.
+    /// The maximum bytes that the WAL writes with one sync.
     pub group_bytes_max: usize,
-    /// The maximum unacknowledged bulk bytes on one link.
+    /// The maximum bytes of bulk data sent to one peer and not yet acknowledged.
     pub link_credit_bytes: usize,
-    /// The idle time after which a head is sealed, and the minimum raw size of such a head.
+    /// The idle time after which a head (a shard's in-memory records) is written to a segment, and the minimum uncompressed size for that.
     pub head_idle: (Duration, u64),
     /// The segment sizes for compaction.
     pub compaction: compaction::CompactionThresholds,
-    /// The memory limit for each use. If `None`, the limits are derived from the configured total.
+    /// How the node's memory is divided among its uses. If `None`, the limits are derived from the configured total.
     pub memory: Option<MemoryPlan>,
     /// The restart policy of actors whose failure must not affect their siblings.
     pub isolated: RestartPolicy,

@@ -27,17 +27,17 @@ pub trait Random: Send + Sync + fmt::Debug {
 pub enum Pool {
     /// The node's single WAL thread. Runs WAL writes and syncs in submission order.
     Wal,
-    /// Ingest requests and all other work that a client waits for, except queries.
+    /// The pool for ingest requests and all other work that a client waits for, except queries.
     Work,
-    /// Query work. The query scheduler has already granted a time slice, so it starts immediately.
+    /// The pool for queries. The query scheduler has already granted a time slice, so a job starts immediately.
     Query,
-    /// Sealing heads into segments. This is slow, and memory is not freed until it finishes.
+    /// The pool for sealing heads into segments. This is slow, and memory is not freed until it finishes.
     Seal,
-    /// Segment compaction, one at a time. Nothing waits for it, and it must not delay sealing.
+    /// The pool for segment compaction, one at a time. Nothing waits for it, and it must not delay sealing.
     Compaction,
-    /// Snapshots, after which a head frees its sealed records. Separate so that they never queue behind later seals.
+    /// The pool for writing snapshots, after which a head frees its sealed records. Separate so that they never queue behind later seals.
     Snapshot,
-    /// All other work on the files of Raft groups: restoring, transferring, scrubbing and deleting.
+    /// The pool for all other work on the files of Raft groups: restoring, transferring, scrubbing and deleting.
     Files,
 }
 
@@ -49,21 +49,20 @@ pub trait Blocking: Send + Sync + fmt::Debug {
     fn workers(&self) -> usize;
 }
 
-/// The unreliable transport below the links. It never retries or blocks, and may drop, duplicate or reorder frames.
+/// The unreliable transport between nodes. It never retries or blocks, and may drop, duplicate or reorder frames.
 pub trait PeerLink: Send + Sync + fmt::Debug {
-    /// Sends one frame of at most `FRAME_BYTES_MAX` payload bytes to a peer's gateway.
+    /// Sends one frame of at most `FRAME_BYTES_MAX` payload bytes to another node.
     fn send(&self, to: NodeId, frame: Frame);
     /// Drops the connection to a peer that has been silent for too long, so that a new one is made. Does nothing in a connectionless
     /// transport.
     fn reconnect(&self, _peer: NodeId) {}
 }
 
-/// A message between gateways: a small header and a payload that is moved, not copied.
+/// A message between nodes: a small header and a payload that is moved, not copied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
     /// The encoded `millpond::link` envelope.
     pub header: Bytes,
-    /// May be empty.
     pub payload: Bytes,
 }
 
@@ -81,8 +80,8 @@ pub enum ExitReason {
     Supervision = 70,
     /// A WAL write or sync failed, so the state on disk is unknown until recovery (74, EX_IOERR).
     Wal = 74,
-    /// The data directory is a stale copy. The node restarts itself and quarantines it. If it cannot restart itself, it must be restarted
-    /// externally (75, EX_TEMPFAIL).
+    /// The data directory is a stale copy. The node restarts itself and moves the contents aside. If it cannot restart itself, it must be
+    /// restarted externally (75, EX_TEMPFAIL).
     StaleDataDir = 75,
     /// The data directory is damaged or is not the one that the cluster expects (76, EX_PROTOCOL).
     BadDataDir = 76,

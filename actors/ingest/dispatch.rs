@@ -24,14 +24,14 @@ use super::{IngestResult, IngestStatus, OverStreamLimit};
 use crate::context::memory::MemoryReservation;
 use crate::messages::append::AppendOutcome;
 
-/// An input to [`Dispatcher`].
+/// An input to the ingester's logic for batching and retrying writes.
 #[derive(Debug)]
 pub enum Event {
     /// A request was decoded, routed and encoded, or was rejected.
     Prepared { request: u64, outcome: Result<PreparedRequest, ProtocolError> },
-    /// An in-flight entry completed.
+    /// A Raft entry that was sent to a shard's leader has an outcome.
     AppendCompleted {
-        /// The in-flight id of the entry.
+        /// The id that the ingester assigned to the entry when it sent it.
         entry_id: u64,
         outcome: AppendOutcome,
     },
@@ -44,7 +44,7 @@ pub enum Event {
 pub(super) enum Effect {
     /// Send an entry to its shard's leader, and report the outcome as [`Event::AppendCompleted`].
     Send {
-        /// The in-flight id to report the outcome under.
+        /// The id under which the entry's outcome must be reported.
         entry_id: u64,
         shard: ShardId,
         to: NodeId,
@@ -52,7 +52,7 @@ pub(super) enum Effect {
     },
     /// Respond to the listener that is waiting for a request.
     Respond { request: u64, result: IngestResult },
-    /// Count a duplicate part in the metrics.
+    /// Count in the metrics that a shard skipped a batch it had already stored.
     Duplicate,
 }
 
@@ -63,7 +63,7 @@ pub const NOT_FORMED: &str = "the cluster has not formed yet; run `millpond stat
 pub(super) trait DispatchClusterView {
     /// Returns the shard's leader, if known.
     fn leader(&self, shard: ShardId) -> Option<NodeId>;
-    /// Returns true if every node supports entries that may be stored partially.
+    /// Returns true if every node supports batches in which only the streams over the tenant's limit are rejected, and the rest is stored.
     fn supports_partial_batches(&self) -> bool;
     /// Returns true if the cluster has formed. Until then it has no shards.
     fn is_formed(&self) -> bool;
@@ -71,14 +71,14 @@ pub(super) trait DispatchClusterView {
     fn has_connected_majority(&self) -> bool;
 }
 
-/// The time and the cluster view while an event is handled.
+/// The current time and this node's view of the cluster, for handling one ingester event.
 #[derive(Clone, Copy)]
 struct EventContext<'s> {
     now: Instant,
     cluster: &'s dyn DispatchClusterView,
 }
 
-/// The pending requests of one ingester, and the entries that carry their parts.
+/// Batches the pending requests of one ingester into Raft entries, sends them to shard leaders and retries them.
 pub(super) struct Dispatcher {
     entry_bytes_max: usize,
     /// The maximum number of in-flight entries per shard.
@@ -94,28 +94,29 @@ pub(super) struct Dispatcher {
 /// A request that has not been answered yet.
 struct PendingIngest {
     since: Instant,
-    /// The number of parts with no outcome yet.
+    /// The number of the request's per-shard parts that have no outcome yet.
     waiting: usize,
     accepted: usize,
     raw_bytes: usize,
     refusals: RecordRejections,
     items: RequestItems,
     over_stream_limit: OverStreamLimit,
-    /// The streams of parts that were rejected entirely. `refused_parts` holds the first such part for each key and shard.
+    /// The streams of the parts that were rejected entirely for the stream limit. `refused_parts` holds the first such part for each
+    /// idempotency key and shard.
     refused_streams: BTreeSet<Labels>,
     refused_parts: BTreeMap<(IdempotencyKey, ShardId), u32>,
     is_keyed_by_body: bool,
-    /// Whether a shard already had a part that this request sent for the first time.
+    /// Whether a shard had already stored a batch that this request sent for the first time, which makes the request a client's retry.
     was_duplicate: bool,
     /// Whether valid records are stored even when other records are rejected.
     allow_partial: bool,
     shards: BTreeSet<ShardId>,
     failure: Option<IngestStatus>,
-    /// Memory reserved for the parts until the outcome is known.
+    /// Memory reserved for the request's encoded records until the outcome is known.
     reservation: Option<MemoryReservation>,
 }
 
-/// An entry that was sent and has no outcome yet.
+/// A Raft entry that was sent to a shard's leader and has no outcome yet.
 struct InFlightEntry {
     shard: ShardId,
     to: NodeId,
@@ -136,7 +137,7 @@ impl Dispatcher {
         }
     }
 
-    /// Registers a request that is being prepared and returns its id.
+    /// Registers an ingest request that is still being decoded and returns its id.
     pub(super) fn open(&mut self, now: Instant, allow_partial: bool) -> u64 {
         let request = self.next_id();
         let open = PendingIngest {
@@ -212,8 +213,8 @@ impl Dispatcher {
         let shards = open.shards.clone();
         for (shard, part) in prepared.parts {
             let sequence = self.next_id();
-            // Only a command that allows partial storage carries the tenant's own limit. Tenant limits exist only at cluster versions that
-            // support that command.
+            // Only the Raft command that can reject individual streams carries a tenant's own stream limit. Tenant limits exist only at
+            // cluster versions that support that command.
             let allow_partial = part.streams_max.is_some();
             self.queues.entry(shard).or_default().put(QueuedPart {
                 sequence,
@@ -281,7 +282,7 @@ impl Dispatcher {
         self.send_ready(context, shard);
     }
 
-    /// Handles the outcome of one part. Returns the part if it must be sent again.
+    /// Handles a shard's result for one part (a batch of a request's records). Returns the part if it must be sent again.
     fn on_part_outcome(
         &mut self,
         context: EventContext<'_>,
@@ -331,7 +332,7 @@ impl Dispatcher {
                     return Some(QueuedPart { allow_partial: true, ..carried });
                 }
                 open.refused_parts.entry((carried.part.key, shard)).or_insert(carried.part.part);
-                // Unless the shard checked each stream individually, some of them may be within the limit.
+                // Unless the shard checked each stream of the batch individually, some of the streams may be within the tenant's limit.
                 match batch.filter(|_| open.allow_partial && (carried.allow_partial || !has_others)) {
                     Some(batch) => {
                         open.refuse_whole(&batch);
@@ -358,7 +359,7 @@ impl Dispatcher {
         None
     }
 
-    /// If the part is a single item with its own key, records that only this item was not stored and returns true.
+    /// If the part is a single bulk item with its own idempotency key, records that only this item was not stored and returns true.
     fn record_item_outcome(&mut self, carried: &QueuedPart, fate: BulkOutcome) -> bool {
         let Some(open) = self.requests.get_mut(&carried.request) else { return false };
         let Some(item) = open.items.keyed.get(&carried.part.body) else { return false };
@@ -382,7 +383,7 @@ impl Dispatcher {
         }
     }
 
-    /// Requeues parts at their original positions, to be retried after a delay.
+    /// Puts failed request parts back into the shard's send queue at their original positions, to be retried after a delay.
     fn requeue(&mut self, context: EventContext<'_>, shard: ShardId, carried: Vec<QueuedPart>, reason: RetryReason) {
         let queue = self.queues.get_mut(&shard).expect("a shard queue outlives its in-flight entries");
         for carried in carried {
@@ -393,7 +394,7 @@ impl Dispatcher {
         queue.back_off(context.now, reason);
     }
 
-    /// Records that one part has completed, and responds to the request if it was the last.
+    /// Records that one per-shard part of a request has completed, and responds to the request if it was the last.
     fn complete_part(&mut self, request: u64, failure: Option<IngestStatus>) {
         let Some(open) = self.requests.get_mut(&request) else { return };
         open.waiting -= 1;
@@ -440,7 +441,7 @@ impl Dispatcher {
     fn expired_requests(&self, EventContext { now, cluster }: EventContext<'_>) -> Vec<(u64, IngestStatus)> {
         let stuck: BTreeMap<ShardId, RetryReason> =
             self.queues.iter().filter_map(|(shard, queue)| Some((*shard, queue.stall_reason(now)?))).collect();
-        // Many clients drop rejected data, so keep the request as long as a new leader can be elected.
+        // Many clients drop data that is rejected, so keep retrying the request as long as a new leader can be elected.
         let is_transient = |reason: &RetryReason| {
             *reason == RetryReason::NoLeader && cluster.is_formed() && cluster.has_connected_majority()
         };

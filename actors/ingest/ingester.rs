@@ -27,13 +27,13 @@ use crate::state::{LEADER_POLL, NodeState, TimeBounds};
 use crate::supervision::{Actor, ActorError, SelfRef};
 
 pub enum IngesterMessage {
-    /// Submits a request.
+    /// Asks the ingester to store a request's records and reply with the result.
     Submit { submission: Submission, reply: RpcReplyPort<IngestResult> },
-    /// Passes an event to the dispatcher.
+    /// Passes an event to the ingester's batching and retry logic.
     Event(Event),
 }
 
-/// The ingester actor.
+/// The actor that sends the records of ingest requests to their shard leaders.
 #[derive(Debug)]
 pub struct Ingester;
 

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::metrics::{CounterFamily, MetricSet, Metrics};
 
-/// A protocol and a reason.
+/// The ingest protocol of refused records and the reason for refusing them.
 type RefusalCause = (&'static str, &'static str);
 
 /// Counters of ingest requests and their records.
@@ -28,7 +28,7 @@ pub struct IngestMetrics {
     equal_bodies: CounterFamily<1>,
     spooled_bytes: Counter,
     duplicates: Counter,
-    /// The number of refused records and the time of the last one.
+    /// The number of refused records and the time of the last refusal, per protocol and reason.
     refusals: Mutex<BTreeMap<RefusalCause, (u64, Instant)>>,
 }
 
@@ -68,7 +68,7 @@ impl IngestMetrics {
         }
     }
 
-    /// Counts a part that was skipped because it was already stored.
+    /// Counts a batch of a retried request that a shard skipped because it was already stored.
     pub fn duplicate(&self) {
         self.duplicates.inc();
     }
@@ -90,17 +90,17 @@ impl IngestMetrics {
         self.repaired.get_or_create(&[("protocol", protocol.into()), ("reason", reason.into())]).inc_by(records);
     }
 
-    /// Counts a request that was treated as a retry only because of its body.
+    /// Counts a request without an idempotency key that was treated as a retry because an identical body was already stored.
     pub fn equal_body(&self, protocol: &'static str) {
         self.equal_bodies.get_or_create(&[("protocol", protocol.into())]).inc();
     }
 
-    /// Counts bytes written to a spool file.
+    /// Counts bytes of a large Fluent chunk that were buffered on disk.
     pub fn spooled(&self, bytes: u64) {
         self.spooled_bytes.inc_by(bytes);
     }
 
-    /// Returns all refusals since the node started.
+    /// Returns the counts of records refused since the node started, per protocol and reason.
     pub fn refusals(&self) -> Vec<RejectedRecordsReport> {
         let refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
         let report =

@@ -71,12 +71,11 @@ pub enum SubmissionContent {
         retries: RetryDetection,
         /// Whether valid lines are stored even when other lines are rejected.
         partial: bool,
-        /// Settings that apply to all records, given outside the body.
+        /// Decoding options that apply to all records of the request and are given outside its body.
         preset: DecodeOptions,
     },
     /// Records from a backup (see `millpond::backup::replay`). They were validated when they were first stored.
     Restored {
-        /// The idempotency key.
         key: IdempotencyKey,
     },
 }
@@ -86,11 +85,11 @@ pub enum SubmissionContent {
 pub struct RetryDetection {
     /// The client's idempotency key, if any.
     pub key: Option<String>,
-    /// Whether an identical body without a key counts as a new request.
+    /// Whether a request without an idempotency key counts as new even if an identical body was already stored.
     pub equal_is_new: bool,
-    /// Distinguishes identical chunks of one upload. 0 if the request is not chunked.
+    /// The position of this chunk in a chunked upload, which distinguishes identical chunks. 0 if the request is not chunked.
     pub position: u64,
-    /// Random bits for the key of a request that has no other key. Set by callers that resubmit the request themselves.
+    /// Random bits for the idempotency key of a request that has no other key. Set by callers that resubmit the request themselves.
     pub nonce: Option<u64>,
 }
 
@@ -104,9 +103,9 @@ impl RetryDetection {
 /// The result of an ingest request.
 #[derive(Debug)]
 pub struct IngestResult {
-    /// The combined outcome of the request's parts. It is a failure if any part failed.
+    /// The combined outcome of the request's per-shard parts. It is a failure if any part failed.
     pub status: IngestStatus,
-    /// The number of records stored, including those already stored under the same key.
+    /// The number of records stored, including those already stored under the same idempotency key.
     pub accepted: usize,
     /// The size of the accepted lines and the metadata sent with them.
     pub raw_bytes: usize,
@@ -118,7 +117,7 @@ pub struct IngestResult {
     pub shards: Vec<ShardId>,
     /// The outcome of each record, for protocols that respond per item.
     pub items: Vec<BulkItem>,
-    /// Whether the request had no key and was treated as a retry because an identical body was already stored.
+    /// Whether the request had no idempotency key and was treated as a retry because an identical body was already stored.
     pub is_duplicate_body: bool,
 }
 
@@ -198,7 +197,7 @@ impl fmt::Display for OverStreamLimit {
     }
 }
 
-/// The outcome of an ingest request, ordered from best to worst.
+/// The outcome of an ingest request. The variants are ordered from best to worst.
 #[derive(Debug)]
 pub enum IngestStatus {
     /// All accepted records are durable on a majority of replicas.

@@ -27,27 +27,28 @@ use crate::ingest::{Submission, SubmissionContent};
 /// A request that has been split into per-shard parts.
 #[derive(Debug)]
 pub struct PreparedRequest {
-    /// The parts to store. Parts with the same key are in order. Empty if there is nothing to store.
+    /// The encoded batches to store, each with its shard. Batches with the same idempotency key are in order. Empty if there is nothing to
+    /// store.
     pub parts: Vec<(ShardId, SubBatch)>,
-    /// The number of records in the parts.
+    /// The number of records that passed validation.
     pub accepted: usize,
     /// The size of the accepted lines and the metadata sent with them.
     pub raw_bytes: usize,
     /// The rejected records. Unless partial storage is allowed, any rejection leaves `parts` empty.
     pub refusals: RecordRejections,
-    /// Memory reserved for the parts.
+    /// Memory reserved for the request's encoded batches.
     pub reservation: MemoryReservation,
     pub items: RequestItems,
     /// Whether the idempotency key is derived only from the body.
     pub is_keyed_by_body: bool,
 }
 
-/// The items of a request, for protocols that respond per item.
+/// The per-item outcomes of a request, for protocols such as Elasticsearch bulk that respond per item.
 #[derive(Debug, Default)]
 pub struct RequestItems {
     /// The items in request order.
     pub list: Vec<BulkItem>,
-    /// Maps a part's `body` to an index in `list`, for items that have their own key and therefore their own part.
+    /// Maps a part's `body` hash to an index in `list`, for bulk items that have their own idempotency key and therefore their own part.
     pub keyed: BTreeMap<u64, usize>,
 }
 
@@ -56,21 +57,21 @@ thread_local! {
     static ENCODER: RefCell<BatchEncoder> = RefCell::new(BatchEncoder::new());
 }
 
-/// Settings for splitting a request into parts.
+/// Settings for splitting a request's records into per-shard batches (parts).
 #[derive(Clone, Copy, Debug)]
 pub struct SplitOptions {
     /// The number of shards.
     pub shards: u32,
     /// How streams are routed to shards.
     pub strategy: RoutingStrategy,
-    /// The uncompressed size at which a new part is started.
+    /// The uncompressed size at which a shard's records are split into another batch (part).
     pub part_bytes_max: usize,
     /// The tenant's own limit of streams per shard, if it has one.
     pub streams_max: Option<u32>,
 }
 
-/// Prepares a request. `acceptance` supplies the current time. `nonce` is a random value, used for the key if retries of the request cannot
-/// be detected.
+/// Decodes and validates a request, and splits it into encoded per-shard batches. `acceptance` supplies the current time. `nonce` is a
+/// random value, used for the idempotency key if retries of the request cannot be detected.
 ///
 /// # Errors
 /// If the body cannot be decoded, or there is not enough memory for its records.
@@ -138,8 +139,8 @@ pub fn prepare(
     };
     let mut items = RequestItems { list: items, keyed: BTreeMap::new() };
     for KeyedRecord { item, key, stream } in keyed {
-        // A shard rejects a known key with a different `body`. A random `body` makes it reject the same item in a later request, but still
-        // recognize this part when it is resent after a failover.
+        // A shard rejects a known idempotency key with a different body hash. A random hash makes it reject the same item in a later
+        // request, but still recognize this batch when it is resent after a failover.
         let origin = PartOrigin {
             key: RequestKey::for_record(&tenant, &key),
             body: nonce.wrapping_add(item as u64),
@@ -163,7 +164,7 @@ fn has_a_key_per_stream(kind: BodyKind, is_lenient: bool) -> bool {
         || is_lenient && matches!(kind, BodyKind::LokiProtobuf | BodyKind::LokiJson)
 }
 
-/// Merges streams that have the same labels. Otherwise they would share a key, and the second would be skipped as a duplicate.
+/// Merges streams that have the same labels. Otherwise they would share an idempotency key, and the second would be skipped as a duplicate.
 fn merge_by_labels(streams: Vec<StreamRecords>) -> impl Iterator<Item = StreamRecords> {
     let mut by_labels: BTreeMap<_, Vec<Record>> = BTreeMap::new();
     for StreamRecords { labels, mut records } in streams {
@@ -207,7 +208,7 @@ fn prepare_restored(
         .shrink_reservation())
 }
 
-/// The fields shared by all parts of a request.
+/// The idempotency key, body hash and restore flag that all per-shard batches of a request share.
 #[derive(Clone, Copy)]
 struct PartOrigin {
     key: IdempotencyKey,

@@ -11,39 +11,39 @@ use tokio::time::Instant;
 
 use crate::state::LEADER_POLL;
 
-/// One part of a request, queued or in flight to a shard.
+/// A batch of one request's records for one shard, waiting to be sent or in flight.
 #[derive(Clone, Debug)]
 pub(super) struct QueuedPart {
-    /// The position in arrival order.
+    /// A number that orders queued batches by arrival.
     pub(super) sequence: u64,
     pub(super) request: u64,
     pub(super) part: SubBatch,
     /// Whether the part may be stored without the streams that exceed the tenant's stream limit.
     pub(super) allow_partial: bool,
-    /// Whether an earlier attempt by this request may have stored the part.
+    /// Whether an earlier send of this batch, within the same request, may already have stored it.
     pub(super) is_resent: bool,
 }
 
 impl QueuedPart {
-    /// Returns the encoded size of the part within an entry.
+    /// Returns the encoded size of this batch within a Raft entry.
     fn bytes(&self) -> usize {
         self.part.batch.len() + Command::SUB_BATCH_OVERHEAD
     }
 }
 
-/// The parts waiting to be sent to one shard, in arrival order.
+/// The record batches (parts) waiting to be sent to one shard's leader, in arrival order.
 #[derive(Default)]
 pub(super) struct ShardQueue {
     waiting: BTreeMap<u64, QueuedPart>,
     /// The total encoded size of the waiting parts.
     waiting_bytes: usize,
-    /// The number of entries in flight.
+    /// The number of Raft entries sent to the shard's leader that have no outcome yet.
     pub(super) in_flight: usize,
-    /// Set after an entry failed or no leader was known.
+    /// The retry delay, set after a Raft entry failed or no leader was known.
     pub(super) backoff: Option<QueueBackoff>,
 }
 
-/// The backoff state of a queue.
+/// The state of a shard's send queue while it delays retries after a failure.
 #[derive(Clone, Copy)]
 pub(super) struct QueueBackoff {
     /// The earliest time for the next attempt.
@@ -54,7 +54,7 @@ pub(super) struct QueueBackoff {
     reason: RetryReason,
 }
 
-/// The reason why an entry must be retried.
+/// The reason why a Raft entry must be sent to the shard's leader again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RetryReason {
     /// No leader is known, or the leader did not respond.
@@ -102,13 +102,13 @@ impl ShardQueue {
         !self.waiting.is_empty() && !blocked && !lingers
     }
 
-    /// Delays the next entry, keeping the time of the first failure.
+    /// Delays sending the next Raft entry after a failure, keeping the time of the first failure.
     pub(super) fn back_off(&mut self, now: Instant, reason: RetryReason) {
         let since = self.backoff.map_or(now, |trouble| trouble.since);
         self.backoff = Some(QueueBackoff { not_before: now + reason.delay(), since, reason });
     }
 
-    /// Cancels the delay, keeping the time of the first failure.
+    /// Allows an immediate retry, keeping the time of the first failure.
     pub(super) fn cancel_backoff(&mut self) {
         self.backoff = self.backoff.map(|trouble| QueueBackoff { not_before: trouble.since, ..trouble });
     }

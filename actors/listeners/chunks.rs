@@ -1,4 +1,5 @@
-//! Buffers a Fluent chunk until it is complete, then stores it in pieces. A large chunk is spooled to disk, outside the memory plan.
+//! Buffers a Fluent chunk until it is complete, then stores it in pieces. A large chunk is spooled to disk, so it does not count against
+//! the node's memory limits.
 //!
 //! A spool file is unlinked as soon as it is open, so a crash or a broken connection leaves nothing behind. It is never synced, because the
 //! sender keeps the chunk until it is acknowledged.
@@ -21,7 +22,7 @@ use crate::context::memory::MemoryReservation;
 
 const DIRECTORY: &str = "spool";
 
-/// A chunk that is being written to disk.
+/// A large Fluent forward chunk that is buffered in a temporary file while it arrives.
 pub(super) struct SpooledChunk {
     file: Arc<dyn DiskFile>,
     /// The disk space reserved for the bytes written so far.
@@ -47,7 +48,7 @@ impl SpooledChunk {
         })
     }
 
-    /// Moves the received bytes of the chunk from the inbox to disk. Returns true if the chunk is complete.
+    /// Moves the received bytes of the Fluent chunk from the connection's buffer to disk. Returns true if the chunk is complete.
     pub(super) async fn take_from(&mut self, relay: &Relay, inbox: &mut StreamBuffer) -> Result<bool, RequestError> {
         let (length, offset) = (self.outline.feed(inbox.bytes())?, self.space.bytes());
         relay.ingest.admission.check_disk_space().map_err(spool_error)?;
@@ -61,7 +62,7 @@ impl SpooledChunk {
         Ok(self.outline.is_complete())
     }
 
-    /// Stores the complete chunk, then frees its disk space.
+    /// Ingests the records of the complete Fluent chunk, then frees its temporary file.
     pub(super) async fn store(self, relay: &Relay) -> Result<StoredChunk, RequestError> {
         let Self { file, outline, hash, space: _space } = self;
         let source = move |range| -> Box<dyn Read + Send> { Box::new(FileRange { file: Arc::clone(&file), range }) };
@@ -92,7 +93,7 @@ pub(super) struct StoredChunk {
     pub(super) is_complete: bool,
 }
 
-/// Stores a chunk that is in memory.
+/// Ingests the records of a Fluent chunk that is in memory.
 pub(super) async fn store(relay: &Relay, message: Bytes) -> Result<StoredChunk, RequestError> {
     let hash = xxh3_128(&message);
     let open = move || {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::relay::{Relay, ResendPolicy};
 use crate::context::memory::MemoryReservation;
 
-/// The memory charged for each message in addition to its bytes.
+/// The bytes of memory reserved for each queued UDP message in addition to its length.
 const OVERHEAD: usize = 64;
 /// The maximum number of senders whose batches are stored concurrently.
 const SENDERS_AT_ONCE: usize = 256;
@@ -44,7 +44,7 @@ impl DatagramQueue {
         let of_sender = |(from, messages): (IpAddr, Vec<Vec<u8>>)| async move {
             let relay = relay.with_host(from);
             for batch in messages.chunks(limits::STREAM_BATCH_MESSAGES) {
-                // The relay has counted and logged any error, and it cannot be reported to the sender.
+                // Any error has already been counted and logged, and it cannot be reported to a UDP sender.
                 drop(relay.store(batch.concat().into(), batch.len(), ResendPolicy::Never).await);
             }
         };

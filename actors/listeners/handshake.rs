@@ -10,10 +10,10 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
 use super::stream::write_and_flush;
 
-/// The host name that a node reports. Fluentd rejects a server with the same host name as its own.
+/// The host name that a node reports in the Fluent handshake. Fluentd rejects a server with the same host name as its own.
 const HOST: &str = "millpond";
 
-/// A shared key. Its `Debug` output hides the value.
+/// The secret that Fluent forward clients authenticate with. Its `Debug` output hides the value.
 #[derive(Clone)]
 pub(super) struct SharedKey(String);
 
@@ -29,7 +29,8 @@ fn hex(bytes: &[u8]) -> String {
 
 impl SharedKey {
     pub(super) fn read(file: &str) -> io::Result<Self> {
-        let key = std::fs::read_to_string(file).map_err(|error| io::Error::other(format!("{file}: {error}")))?;
+        let key = std::fs::read_to_string(file)
+            .map_err(|error| io::Error::other(format!("cannot read the shared key file {file}: {error}")))?;
         let key = Some(key.trim()).filter(|key| !key.is_empty());
         key.map(|key| Self(key.to_owned())).ok_or_else(|| io::Error::other(format!("{file} contains no key")))
     }

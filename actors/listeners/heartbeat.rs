@@ -14,10 +14,11 @@ use tokio::net::{TcpListener, UdpSocket};
 use tokio::time::{Instant, sleep};
 
 const HEARTBEAT: [u8; 1] = [0];
-/// Lower ports belong to services such as echo and DNS. Fluentd sends from an ephemeral port.
+/// The lowest source port whose heartbeats are answered. Lower ports belong to services such as echo and DNS. Fluentd sends from an
+/// ephemeral port.
 const SENDER_PORT_MIN: u16 = 1024;
 
-/// The UDP socket of a listener. It survives restarts of the listener.
+/// The UDP socket on which a Fluent forward listener answers heartbeats. It survives restarts of the listener.
 ///
 /// It is bound when the listener first starts. By then all configured ports are bound, so it cannot take the port of a UDP listener.
 #[derive(Clone, Debug, Default)]
@@ -66,7 +67,7 @@ async fn reply_to_heartbeats(socket: &UdpSocket) {
     }
 }
 
-/// Rate-limits the replies to each sender.
+/// Rate-limits the heartbeat replies to each sender.
 struct ReplyLimiter {
     own_port: u16,
     since: Instant,

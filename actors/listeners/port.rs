@@ -31,7 +31,7 @@ pub(super) enum PortSocket {
     Datagrams(Framing, Arc<UdpSocket>),
 }
 
-/// A bound extra port and its settings.
+/// A bound socket for one `[[listeners]]` entry of the configuration, and its settings.
 #[derive(Clone, Debug)]
 pub struct BoundPort {
     pub(super) settings: ListenerConfig,
@@ -92,8 +92,8 @@ impl BoundPort {
 /// The settings of an HTTP listener. A request carries them as an extension unless they are the defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PortSettings {
-    /// True if the listener sets `dedup = false`.
+    /// True if the listener sets `dedup = false`, so that a repeated request body is stored again instead of being treated as a retry.
     pub equal_is_new: bool,
-    /// The listener's `timezone` and `arrival_time`.
+    /// How record timestamps are determined: the listener's `timezone` and `arrival_time` settings.
     pub times: TimeSettings,
 }

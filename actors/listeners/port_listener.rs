@@ -96,7 +96,7 @@ impl BoundPort {
         match admitted {
             Ok((negotiate_tls, tenant)) => {
                 relay.tenant = tenant;
-                // The relay has already counted and logged any error.
+                // Any error has already been counted and logged.
                 drop(stream::serve(&relay, negotiate_tls, closed(server.closing.clone())).await);
             }
             Err(why) => {
@@ -128,7 +128,7 @@ async fn accept(socket: Arc<TcpListener>, relay: Relay, arguments: Arc<(BoundPor
     }
 }
 
-/// Serves one port.
+/// The actor that serves one port for syslog, GELF, JSON lines or Fluent forward.
 #[derive(Debug)]
 pub struct PortListener;
 
@@ -139,7 +139,7 @@ pub struct SocketTaskExited;
 impl Actor for PortListener {
     type Message = SocketTaskExited;
     type Arguments = (BoundPort, HttpArguments);
-    /// Dropping the sender stops the task.
+    /// Dropping this sender stops the task that serves the socket.
     type State = Option<oneshot::Sender<()>>;
 
     async fn pre_start(
@@ -163,7 +163,7 @@ impl Actor for PortListener {
             PortSocket::Datagrams(framing, socket) => {
                 let relay = port.relay(framing, server.service.ingest_handler());
                 threads.ingest().spawn(async move {
-                    // Holding a slot makes a stopping node wait for this task, as it does for a connection.
+                    // Holding a connection slot makes a stopping node wait for this task, as it does for a connection.
                     let _accepted = server.slots.accept().await;
                     datagrams::serve(&relay, &socket, async { drop(stop_receiver.await) }).await;
                 })
@@ -172,7 +172,7 @@ impl Actor for PortListener {
         let myself = myself.clone();
         tokio::spawn(async move {
             drop(serving.await);
-            // The cast fails if this incarnation has stopped, in which case the exit was requested.
+            // The cast fails if this run of the actor has ended, in which case the exit was requested.
             drop(myself.cast(SocketTaskExited));
         });
         Ok(Some(stop_sender))

@@ -1,4 +1,5 @@
-//! Stores batches for senders that cannot be asked to retry. The relay retries them itself, with the same idempotency key.
+//! Stores batches for senders that cannot be asked to retry, such as syslog clients. This node retries them itself, with the same
+//! idempotency key.
 //!
 //! Nothing more is read from the sender meanwhile. This backpressure limits it to the rate at which a majority stores records.
 
@@ -19,15 +20,15 @@ use crate::ingest::{IngestResult, IngestStatus, NOT_FORMED, RetryDetection, Subm
 /// Describes whether the sender resends a batch if this node fails.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ResendPolicy {
-    /// A Fluent sender resends the same bytes. The hash includes the chunk id. The relay gives up after a timeout.
+    /// A Fluent sender resends the same bytes. The hash includes the chunk id. This node stops retrying after a timeout.
     Chunk { hash: u128, piece: u64 },
-    /// An upload client retries like any HTTP client. The relay gives up after a timeout.
+    /// A client that streams an HTTP upload retries like any HTTP client. This node stops retrying after a timeout.
     Upload(RetryDetection),
-    /// The sender never resends. Identical batches are not deduplicated, and the relay retries indefinitely.
+    /// The sender never resends. Identical batches are not deduplicated, and this node retries indefinitely.
     Never,
 }
 
-/// Stores the batches of one connection or port. Cheap to clone.
+/// Ingests the message batches of one connection or port, and retries them on behalf of the sender. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Relay {
     pub(super) ingest: IngestHandler,
@@ -40,12 +41,12 @@ pub struct Relay {
 
 impl Relay {
     pub fn new(ingest: IngestHandler, framing: Framing, tenant: &str, preset: DecodeOptions) -> Self {
-        // A stream sender cannot react to a rejection.
+        // A sender on a streaming protocol cannot react to a rejected record, so decode leniently.
         let preset = DecodeOptions { lenient: true, ..preset };
         Self { ingest, framing, tenant: tenant.into(), preset, last_warning: Arc::default() }
     }
 
-    /// Returns a relay that uses the sender's address as the host of messages that have none.
+    /// Returns a copy that uses the sender's address as the host of messages that have none.
     pub(super) fn with_host(&self, address: std::net::IpAddr) -> Self {
         let mut relay = self.clone();
         // Fluent messages have no host, and may be resent from another address.
@@ -137,7 +138,7 @@ impl Relay {
         }
     }
 
-    /// Makes one attempt. The owner of the body has already reserved its memory.
+    /// Submits the batch for ingest once. The caller has already reserved the memory for `body`.
     async fn attempt(&self, body: &Bytes, retries: &RetryDetection) -> Result<IngestResult, RequestError> {
         let content = self.ingest.check_rate_limit(SubmissionContent::Client {
             tenant: Arc::clone(&self.tenant),

@@ -8,7 +8,7 @@ use super::error::RequestError;
 use crate::context::memory::MemoryPool;
 use crate::env::{Env, Pool};
 
-/// A node's spool space. Cheap to clone.
+/// The limited temporary disk space in which a node buffers large Fluent chunks. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Spool {
     pub(super) env: Env,

@@ -69,9 +69,9 @@ struct Connection<'r, S> {
     relay: &'r Relay,
     stream: S,
     inbox: StreamBuffer,
-    /// The Fluent chunk that the next bytes belong to, if it is too large for the inbox.
+    /// The Fluent chunk that the next bytes belong to, if it is too large for the in-memory buffer.
     spooling: Option<SpooledChunk>,
-    /// False once an acknowledgement was withheld.
+    /// Whether Fluent chunks are still acknowledged. False once the acknowledgement of an incompletely stored chunk was withheld.
     acknowledges: bool,
 }
 
@@ -103,7 +103,7 @@ impl<S: AsyncWrite + Unpin> Connection<'_, S> {
     async fn store(&mut self, Batch { body, messages, handling }: Batch) -> Result<(), RequestError> {
         let stored = match handling {
             MessageHandling::Batched => {
-                // The relay has counted and logged any error. Closing the connection would also lose the messages that follow.
+                // Any error has already been counted and logged. Closing the connection would also lose the messages that follow.
                 drop(self.relay.store(body, messages, ResendPolicy::Never).await);
                 return Ok(());
             }

@@ -1,7 +1,6 @@
-//! Buffers the bytes of a stream that are not stored yet, and splits them into batches of complete messages.
+//! Buffers the bytes received on a connection that are not stored yet, and splits them into batches of complete messages.
 //!
-//! The boundary of a full batch depends only on the bytes. A resent stream therefore yields the same full batches, however it is
-//! fragmented.
+//! The boundary of a full batch depends only on the bytes. Resent data therefore yields the same full batches, however it is fragmented.
 
 use bytes::{Bytes, BytesMut};
 use millpond::limits;
@@ -11,25 +10,25 @@ use tokio::time::{Instant, sleep};
 
 use crate::context::memory::MemoryReservation;
 
-/// Messages that are stored together.
+/// Complete messages from one connection that are submitted as one ingest request.
 #[derive(Debug)]
 pub(super) struct Batch {
     pub(super) body: Bytes,
     pub(super) messages: usize,
-    /// Always `Batched`, except for some Fluent messages.
+    /// How the messages are stored and acknowledged. Always `Batched`, except for some Fluent messages.
     pub(super) handling: MessageHandling,
 }
 
-/// Selects the messages that [`StreamBuffer::next_batch`] returns.
+/// Selects which buffered messages are released for storing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Flush {
-    /// Only full batches.
+    /// Release only batches that have reached the size limit.
     Full,
-    /// All complete messages, unless a line that Docker has split is incomplete.
+    /// Release all complete messages, unless a line that Docker has split is incomplete.
     Complete,
-    /// All complete messages, and a syslog message that got no continuation line during a pause.
+    /// The sender has paused. Release all complete messages, and a syslog message that was waiting for a continuation line.
     Paused,
-    /// All complete messages, because the stream has ended.
+    /// The connection has ended. Release all complete messages.
     Ended,
 }
 
@@ -38,7 +37,7 @@ pub(super) struct StreamBuffer {
     framing: Framing,
     framer: Framer,
     buffer: BytesMut,
-    /// The number of complete messages at the start of the buffer. `whole` is their size in bytes.
+    /// The number of complete messages at the start of the buffer. `complete_bytes` is their size.
     messages: usize,
     complete_bytes: usize,
     open_lines: OpenLines,
@@ -60,7 +59,8 @@ impl StreamBuffer {
         &self.buffer
     }
 
-    /// Returns true if it holds a syslog message that may get a continuation line, or the first parts of a line that Docker has split.
+    /// Returns true if the buffer holds a syslog message that may get a continuation line, or the first parts of a line that Docker has
+    /// split.
     pub(super) fn awaits_continuation(&self) -> bool {
         self.framer.if_not_continued().is_some() || !self.open_lines.is_empty()
     }
@@ -72,30 +72,31 @@ impl StreamBuffer {
             || self.messages >= factor * limits::STREAM_BATCH_MESSAGES
     }
 
-    /// Returns true if it holds only the start of a Fluent message, and that is too large to keep in memory.
+    /// Returns true if the buffer holds only the start of a Fluent message that is too large to keep in memory.
     pub(super) fn needs_spool(&self) -> bool {
         self.complete_bytes == 0 && self.is_overflowing()
     }
 
     fn is_overflowing(&self) -> bool {
-        // A spooled message is stored in pieces. Spool only messages that are always stored that way, or a retry could have different parts
-        // under the same key.
+        // A message that is buffered on disk is stored in pieces. Do that only for messages that are always stored in pieces, or a retry
+        // could be split differently under the same idempotency key.
         let most = if self.has_free_memory() { limits::SPOOL_FROM_BYTES } else { limits::STREAM_BATCH_BYTES };
         self.framing == Framing::Forward && self.buffer.len() - self.complete_bytes > most
     }
 
-    /// Releases the memory reserved for bytes that were taken.
+    /// Releases the memory reserved for bytes that were removed from the buffer.
     pub(super) fn release(&mut self) {
         self.charge.shrink_to(self.buffer.len() as u64);
     }
 
-    /// Streams leave half of the request memory free, because storing their data needs memory too.
+    /// Returns true if at least half of the request memory pool is free. Connection buffers must leave that much, because storing their
+    /// data needs memory too.
     fn has_free_memory(&self) -> bool {
         self.charge.pool().available() >= self.charge.pool().planned() / 2
     }
 
-    /// Appends bytes, waiting for free memory. An inbox that holds a lot of memory fails after a timeout, because others may be waiting for
-    /// that memory.
+    /// Appends bytes, waiting for free memory. If this buffer already holds a lot of memory, it fails after a timeout, because other
+    /// connections may be waiting for that memory.
     pub(super) async fn feed(&mut self, piece: &[u8]) -> Result<(), ProtocolError> {
         let since = Instant::now();
         while !(self.has_free_memory() && self.charge.grow(piece.len() as u64)) {

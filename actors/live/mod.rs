@@ -24,7 +24,7 @@ use self::table::{RowChanges, VersionedTable};
 use crate::context::NodeContext;
 use crate::supervision::Event;
 
-/// A watcher's position in the updates of one node. The default means that it has received nothing.
+/// A client's position in the live status updates of one node. The default means that it has received nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LiveCursor {
     boot: BootId,
@@ -32,12 +32,12 @@ pub struct LiveCursor {
     event: u64,
 }
 
-/// A watcher's request for the next update of a node.
+/// A client's request for the next live status update of a node.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct LiveRequest {
     /// The position of the last update received.
     pub after: LiveCursor,
-    /// Whether the watcher accepts gzip for large updates.
+    /// Whether the client accepts gzip for large updates.
     pub gzip: bool,
 }
 
@@ -73,7 +73,7 @@ struct NodeUpdate<'l> {
     events: Vec<Event>,
 }
 
-/// The latest sample of the node's state.
+/// The latest sample of the node's actors and replicas, from which live status updates are computed.
 #[derive(Debug, Default)]
 struct NodeSample {
     at: Option<Instant>,
@@ -101,7 +101,7 @@ impl NodeSample {
     }
 }
 
-/// The source of this node's live updates. Cheap to clone.
+/// The source of this node's live status updates, as shown in the web UI. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct LiveUpdates {
     context: NodeContext,
@@ -121,7 +121,7 @@ impl LiveUpdates {
         self.sample.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns this node's next update. If the watcher is up to date, waits for an event or for the next periodic sample.
+    /// Returns this node's next live status update. If the client is up to date, waits for an event or for the next periodic sample.
     async fn next_local(&self, LiveRequest { after, gzip }: LiveRequest) -> (LiveCursor, LiveUpdate) {
         let after = if after.boot == self.context.env.boot { after } else { LiveCursor::default() };
         let history = self.context.tree.history();

@@ -68,7 +68,7 @@ impl LiveUpdates {
         call(&self.context, node, (Method::Live, encode(&ask)), limits::LIVE_DEADLINE).await
     }
 
-    /// Handles a [`Live::next`] request from another node.
+    /// Handles another node's request for this node's next live status update ([`LiveUpdates::next`]).
     pub fn serve(&self, body: &[u8], answer: RpcResponder) {
         let Ok(ask) = rmp_serde::from_slice(body) else {
             return answer.send(Err(Fault::application(Bytes::from_static(b"cannot decode the request"))));
@@ -83,7 +83,7 @@ pub async fn tree(context: &NodeContext, node: NodeId) -> Result<TreeReport, Pee
     call(context, node, (Method::Tree, Bytes::new()), limits::TREE_DEADLINE).await
 }
 
-/// Handles a [`tree`] request.
+/// Responds to another node with this node's actor tree.
 pub fn serve_tree(context: &NodeContext, answer: RpcResponder) {
     answer.send(Ok(encode(&context.tree.report())));
 }
@@ -96,7 +96,7 @@ pub async fn transfers(context: &NodeContext, node: NodeId) -> Vec<TransferRepor
     call(context, node, (Method::Copies, Bytes::new()), limits::TRANSFER_PROGRESS_DEADLINE).await.unwrap_or_default()
 }
 
-/// Handles a [`transfers`] request.
+/// Responds to another node with the progress of this node's incoming transfers.
 pub fn serve_transfers(context: &NodeContext, answer: RpcResponder) {
     answer.send(Ok(encode(&context.transfers.progress().reports())));
 }
@@ -113,7 +113,7 @@ pub async fn crash(
     call(context, node, (Method::Crash, Bytes::copy_from_slice(actor.as_bytes())), limits::TREE_DEADLINE).await
 }
 
-/// Handles a [`crash`] request.
+/// Handles another node's request to make a local actor panic, for fault injection.
 pub fn serve_crash(context: &NodeContext, actor: &[u8], answer: RpcResponder) {
     answer.send(Ok(encode(&context.tree.crash(&String::from_utf8_lossy(actor)))));
 }

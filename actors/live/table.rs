@@ -40,7 +40,7 @@ impl VersionedTable {
         }
     }
 
-    /// Marks as deleted every row that was not put at `version`.
+    /// Marks as deleted every row that was not recorded with [`Self::put`] at `version`.
     pub fn sweep(&mut self, version: u64) {
         for row in self.0.values_mut().filter(|row| row.seen < version && row.json.is_some()) {
             (row.json, row.changed) = (None, version);

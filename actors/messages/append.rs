@@ -10,12 +10,12 @@ use tokio::sync::oneshot;
 
 use crate::links::RpcResponder;
 
-/// The result of proposing an entry.
+/// The result of proposing a Raft entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AppendOutcome {
-    /// The entry is durable on a majority and applied on the leader. Has one result per sub-batch.
+    /// The entry is durable on a majority and applied on the leader. Has one result per batch of records in the entry.
     Applied(Vec<SubBatchResult>),
-    /// Like `Applied`, for a command of the metadata group.
+    /// A command of the metadata group is durable on a majority and applied on the leader.
     Governed(MetadataOutcome),
     /// The entry was not appended, because this replica is not the leader. Contains the leader's node, if known.
     NotLeader(Option<NodeId>),
@@ -94,7 +94,7 @@ impl AppendReply {
         Self::new(|outcome| drop(reply.send(outcome)))
     }
 
-    /// Discards the outcome. Used for the replica's own proposals.
+    /// Creates a reply handle that discards the outcome. Used for the replica's own proposals.
     pub fn discard() -> Self {
         Self(None)
     }

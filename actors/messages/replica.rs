@@ -17,13 +17,13 @@ use super::append::AppendReply;
 use crate::state_machine::{RestoredSnapshot, StateMachine, StateMachineError, WrittenSegments};
 
 pub enum ReplicaMessage {
-    /// Advances the logical clock by `TICKS_AT_ONCE` ticks.
+    /// Advances Raft's logical clock by `TICKS_AT_ONCE` ticks.
     Tick,
-    /// The snapshot was loaded, or there is none.
+    /// The replica has finished loading its snapshot at startup, or found that there is none.
     Restored(Result<(Box<StateMachine>, Option<RestoredSnapshot>), String>),
-    /// The Raft log was loaded. It includes all writes of earlier incarnations.
+    /// The Raft log was loaded from the WAL. It includes all writes from earlier runs of this replica actor.
     Opened {
-        /// The incarnation that opened the log.
+        /// The run of the replica actor that opened the Raft log.
         incarnation: Incarnation,
         recovered: RecoveredRaftLog,
     },
@@ -33,12 +33,12 @@ pub enum ReplicaMessage {
     Receive { from: NodeId, message: Bytes },
     /// A WAL write is durable.
     Persisted {
-        /// The incarnation that requested the write.
+        /// The run of the replica actor that requested the write.
         incarnation: Incarnation,
-        /// The write's sequence number in that incarnation.
+        /// The write's sequence number within that run of the replica actor.
         number: u64,
     },
-    /// Entries that were read from the WAL because they were no longer in memory.
+    /// Raft entries that were read from the WAL because they were no longer in memory.
     Fetched {
         /// The sequence number of the read request.
         number: u64,
@@ -47,7 +47,7 @@ pub enum ReplicaMessage {
     },
     /// Proposes an encoded command. The reply is sent when this replica has applied it.
     Append { payload: Bytes, reply: AppendReply },
-    /// An `Append` that backpressure delayed.
+    /// A proposal that backpressure delayed, and that is now due.
     DelayedAppend { payload: Bytes, reply: AppendReply },
     /// Requests a read view of the shard: linearizable (leader only), or as far as this replica has applied.
     Read {
@@ -60,26 +60,28 @@ pub enum ReplicaMessage {
         /// True if the WAL is full, so entries are trimmed even if a lagging replica still needs them.
         force_trim: bool,
     },
-    /// The worker for this stage started or restarted. If the oldest seal is at that stage, it is sent again.
+    /// The actor that performs this stage of sealing started or restarted. If the oldest pending seal is at that stage, its job is sent
+    /// again.
     WorkerStarted(SealStage),
-    /// Retries the current stage of the oldest seal.
+    /// Retries the failed step (writing the segment or the snapshot) of the oldest pending seal.
     RetrySeal,
-    /// A job of this incarnation panicked on a worker thread. Contains the job's name, for the supervision tree.
+    /// A background job of this replica actor panicked on a worker thread. Contains the job's name, for the supervision tree.
     WorkPanicked(&'static str),
-    /// The sealer finished writing the segment of the oldest seal.
+    /// The sealer finished writing the head's records to a segment, for the oldest pending seal.
     SegmentWritten {
-        /// The index of the seal entry.
+        /// The Raft index of the entry that ordered the seal.
         through: Index,
         outcome: Result<WrittenSegments, StateMachineError>,
     },
-    /// The sealer finished the compaction of the oldest seal.
+    /// The sealer finished compacting segments, for the oldest pending seal.
     CompactionEnded {
-        /// The index of the seal entry.
+        /// The Raft index of the entry that ordered the seal and its compaction.
         through: Index,
-        /// The output segment. The error has an offset in the damaged input, if damage was the cause. On error the inputs are kept.
+        /// The compacted segment. If a damaged input caused a failure, the error has a record offset in that input. On error the inputs are
+        /// kept.
         result: Result<Arc<Segment>, Option<Offset>>,
     },
-    /// The snapshotter finished the snapshot of the oldest seal.
+    /// The snapshotter finished writing the snapshot for the oldest pending seal.
     SnapshotWritten {
         /// The last entry that the snapshot covers.
         through: Index,
@@ -102,10 +104,10 @@ pub enum ReplicaMessage {
     Segment {
         /// The segment's first and last offset.
         offsets: (Offset, Offset),
-        /// Receives `Busy` while the segment is being written.
+        /// Receives the segment, or `Busy` while it is being written.
         reply: RpcReplyPort<Result<Arc<Segment>, TransferRefusal>>,
     },
-    /// The scrubber verified or replaced the files of these segments.
+    /// The scrubber, which checks files for corruption, verified or replaced the files of these segments.
     Repaired(Vec<Arc<Segment>>),
     /// The scrubber replaced a corrupt snapshot, or fetched a newer one.
     SnapshotRepaired,
@@ -120,6 +122,6 @@ pub enum ReadRefusal {
     Recovering,
     /// Too many reads are waiting, or leadership was not confirmed in time.
     Busy,
-    /// The metadata group has no records to read.
+    /// The replica belongs to the metadata group, which has no records to read.
     NoRecords,
 }

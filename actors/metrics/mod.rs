@@ -28,7 +28,7 @@ const PREFIX: &str = "millpond";
 
 /// The metrics that one subsystem records. A node has one instance of each set: see [`Metrics::of`].
 pub trait MetricSet: Any + Send + Sync {
-    /// Creates the set, calling [`Metrics::add`] for each of its metrics.
+    /// Creates this group of metrics, calling [`Metrics::add`] for each.
     fn register(metrics: &Metrics) -> Self;
 }
 
@@ -84,12 +84,13 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Registers a set, so that its metrics are exported from the start of the node. Does nothing if it is already registered.
+    /// Registers a subsystem's metrics, so that they are exported from the start of the node. Does nothing if they are already registered.
     pub fn register<S: MetricSet>(&self) {
         drop(self.of::<S>());
     }
 
-    /// Returns the node's instance of a set, registering it on first use. This takes a read lock, so keep the result on hot paths.
+    /// Returns the node's instance of a subsystem's metrics, registering it on first use. This takes a read lock, so keep the result on hot
+    /// paths.
     pub fn of<S: MetricSet>(&self) -> Arc<S> {
         let id = TypeId::of::<S>();
         let existing = self.sets.read().unwrap_or_else(PoisonError::into_inner).get(&id).cloned();

@@ -80,7 +80,7 @@ impl QueryScope {
         !self.restrictions.is_empty()
     }
 
-    /// Returns the records that every shard must exclude, in a form that older versions also understand.
+    /// Returns filters for the records that every shard must exclude from this query, in a form that older versions also understand.
     fn hidden(&self) -> impl Iterator<Item = HiddenRecords> {
         let audit = || HiddenRecords { tenant: Some(AUDIT_TENANT.to_owned()), matchers: Vec::new(), before: i64::MAX };
         self.restrictions.iter().cloned().chain(self.tenant.is_none().then(audit))
@@ -93,7 +93,7 @@ impl QueryScope {
         bounds.min().map(|least| usize::try_from(least).unwrap_or(usize::MAX))
     }
 
-    /// Builds a shard request within this scope.
+    /// Builds a request to one shard that is limited to this query's tenants.
     fn request(&self, want: ShardOperation, hidden: Vec<HiddenRecords>) -> ShardRequest {
         ShardRequest {
             tenant: self.tenant.as_deref().map(str::to_owned),
@@ -120,7 +120,7 @@ pub struct QueryAdmission {
     queriers: Arc<[Address<QuerierMessage>]>,
     tickets: Arc<AtomicU64>,
     peers: PeerReadServer,
-    /// Per-tenant counts of open tails and, below, of running queries.
+    /// Per-tenant counts of open tails. `running` has the same for running queries.
     tails: TenantQuota,
     running: TenantQuota,
 }

@@ -47,21 +47,21 @@ pub(super) enum PeerSource {
 pub(super) struct PeerReadId {
     /// The incarnation of the sending process.
     pub(super) boot: BootId,
-    /// The highest bit is set, the next 31 bits identify the query, and the low 32 bits count requests. Older versions send a plain request
-    /// counter.
+    /// The highest bit is set, the next 31 bits identify the query, and the low 32 bits count its shard reads. Older versions send a plain
+    /// request counter.
     pub(super) number: u64,
 }
 
-/// Set in a ticket number that contains a query id.
+/// The bit that is set in a remote read's id if that id contains a query id.
 const HAS_QUERY_ID: u64 = 1 << 63;
 
 impl PeerReadId {
-    /// Creates the ticket for request number `call` of `query`.
+    /// Creates the id for shard read number `call` of `query`.
     pub(super) fn new(boot: BootId, query: u64, call: u64) -> Self {
         Self { boot, number: HAS_QUERY_ID | (query << 32 & !HAS_QUERY_ID) | call & u64::from(u32::MAX) }
     }
 
-    /// Returns the query that the request belongs to, if the ticket identifies it.
+    /// Returns the query that the shard read belongs to, if its id identifies one.
     fn query(self) -> Option<(BootId, u64)> {
         (self.number & HAS_QUERY_ID != 0).then_some((self.boot, self.number >> 32))
     }
@@ -138,7 +138,7 @@ impl Drop for CancelPeerReadOnDrop<'_> {
 /// The cancellation channel of each running read.
 type Reads = BTreeMap<(NodeId, PeerReadId), oneshot::Sender<()>>;
 
-/// The scheduler handles of queries from other nodes.
+/// The query scheduler's handle for each query that another node is running on this node's shards.
 type QueryHandles = BTreeMap<(NodeId, BootId, u64), WeakQueryHandle>;
 
 /// Serves shard reads for other nodes. Cheap to clone.

@@ -52,7 +52,7 @@ pub(super) struct QueryJob {
     pub(super) deadline: Instant,
     /// The time spent waiting for admission.
     pub(super) queued: Duration,
-    /// The query's scheduler handle.
+    /// The handle through which the query gets CPU time and reserves memory.
     pub(super) cost: QueryHandle,
     pub(super) reply: RpcReplyPort<Result<GatheredResults, QueryError>>,
 }
@@ -67,7 +67,7 @@ pub(super) struct GatheredResults {
     gather_time: Duration,
 }
 
-/// The querier actor.
+/// The actor that sends a query to all shards and gathers their results.
 #[derive(Debug)]
 pub(super) struct Querier;
 

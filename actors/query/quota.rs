@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Counts the permits held by each tenant. Cheap to clone.
+/// Limits the concurrent queries or tails of each tenant by counting permits. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TenantQuota(Arc<Mutex<BTreeMap<Arc<str>, usize>>>);
 
-/// A permit, released on drop.
+/// A tenant's permit for one running query or tail, released on drop.
 #[derive(Debug)]
 pub(super) struct TenantPermit {
     quota: TenantQuota,

@@ -74,7 +74,7 @@ pub(super) enum ShardReadFailure {
     /// The scan failed.
     Failed {
         error: QueryError,
-        /// The end offset (exclusive) of the view that was scanned.
+        /// The shard's end offset (exclusive) at the time of the failed scan.
         end: u64,
     },
 }
@@ -91,11 +91,11 @@ impl ShardReadFailure {
     }
 }
 
-/// A scan between two time slices, with its memory reservation.
+/// A shard scan that is waiting for its next time slice, with its memory reservation.
 struct RunningScan {
     scan: Scan,
     held: QueryMemory,
-    /// Whether it paused within a block.
+    /// Whether the scan paused in the middle of a block.
     paused: bool,
 }
 
@@ -117,7 +117,7 @@ impl Drop for StopScanOnDrop {
 }
 
 impl ShardReaderFactory {
-    /// Creates readers that share `workers` worker slots.
+    /// Creates a factory whose shard scans run on at most `workers` threads at once.
     pub(super) fn new(context: NodeContext, workers: usize) -> Self {
         let retention = Arc::new(context.config.cluster.retention.policy(context.state.shards().count()));
         let scheduler = SharedQueryScheduler::new(&context, workers);
@@ -342,8 +342,8 @@ impl ShardReader {
         }
     }
 
-    /// Scans a view. If query memory runs out, waits until the query may continue and returns `None`. The caller then retries with a newer
-    /// view.
+    /// Scans a point-in-time view of a shard. If query memory runs out, waits until the query may continue and returns `None`. The caller
+    /// then retries with a newer view.
     async fn scan(
         &self,
         view: ShardView,
@@ -395,7 +395,7 @@ impl ShardReader {
         }
     }
 
-    /// Runs scan work in a time slice, and adds the wait and scan times to `made`.
+    /// Runs scan work in a time slice, and adds the wait and scan times to `stats`.
     async fn work<T: Send + 'static>(
         &self,
         shard: ShardId,
@@ -511,7 +511,7 @@ fn advance(
         if stopped() {
             return ScanControl::Stop;
         }
-        // Start timing at the first record. The work before it is repeated after every pause, so it is not progress.
+        // Start timing the time slice at the first record. The work before it is repeated after every pause, so it is not progress.
         let since = at_records.get().unwrap_or_else(|| {
             let now = Instant::now();
             at_records.set(Some(now));

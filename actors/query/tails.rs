@@ -94,7 +94,7 @@ impl Tail {
         self.current_frame_memory = None;
         let frame = match self.history.take() {
             Some(history) => history,
-            // Followers stop only on an error or at shutdown.
+            // The per-shard tail tasks stop only on an error or at shutdown.
             None => self.frames.recv().await.unwrap_or(Err(QueryError::Cancelled))?,
         };
         self.current_frame_memory = Some(frame.held);
@@ -149,14 +149,14 @@ async fn history(
         }
     }
     let ResultData::Records(mut records) = gather.finish()?.data else { return Err(QueryError::Cancelled) };
-    // A follow-up request may have seen records past the cursor. Drop them, because the follower will return them.
+    // A follow-up request may have seen records past the shard's cursor. Drop them, because the shard's tail task will return them.
     records.retain(|record| record.offset < cursors[&record.shard]);
     records.reverse();
     reader.cost().mark_finished();
     Ok((TailFrame { records, held }, cursors))
 }
 
-/// Tails one shard.
+/// Follows the new records of one shard for a live tail.
 struct ShardTailer {
     reader: ShardReader,
     readers: ShardReaderFactory,

@@ -1,6 +1,7 @@
-//! The async wrapper around the query scheduler in `millpond::query::scheduler`. Grants time slices on worker threads and tracks query memory.
+//! The async wrapper around the query scheduler in `millpond::query::scheduler`. Grants time slices on worker threads and tracks query
+//! memory.
 //!
-//! Each query has a [`QueryHandle`] handle, shared by everything that runs or holds memory for it. Dropping the last clone removes the query from
+//! Each query has a [`QueryHandle`], shared by everything that runs or holds memory for it. Dropping the last clone removes the query from
 //! the scheduler. The lock is held only for scheduling decisions.
 
 use std::collections::BTreeMap;
@@ -30,7 +31,7 @@ pub(super) struct SharedQueryScheduler(Arc<SchedulerInner>);
 #[derive(Debug)]
 struct SchedulerInner {
     context: NodeContext,
-    /// Whether any query is waiting for a worker slot. If so, running scans pause when their time slice expires.
+    /// Whether any query is waiting for a worker thread. If so, running scans pause when their time slice expires.
     has_waiters: AtomicBool,
     state: Mutex<SchedulerState>,
 }
@@ -49,18 +50,18 @@ struct SchedulerState {
 #[derive(Debug)]
 enum SliceState {
     Waiting,
-    /// The query may continue, and needs no worker slot.
+    /// The query may continue. It asked only for permission and takes no worker thread.
     Admitted,
     Running {
-        /// Set if the slice should yield its worker slot to another query.
+        /// Set if the running query should yield its worker thread to another query.
         interrupted: Arc<AtomicBool>,
-        /// How long the slice may run if other queries are waiting.
+        /// How long the query may keep its worker thread if other queries are waiting.
         allowance: Duration,
     },
 }
 
 impl SchedulerState {
-    /// Grants all requests that can proceed. Returns each waiter with its new state.
+    /// Grants all requests for a time slice that can proceed. Returns each waiter with its new state.
     fn grant(&mut self) -> Vec<(Sender<SliceState>, SliceState)> {
         let mut given = Vec::new();
         while let Some((ticket, allowance)) = self.core.grant() {
@@ -82,7 +83,7 @@ impl SchedulerState {
 }
 
 impl SharedQueryScheduler {
-    /// Creates a scheduler with `worker_slots` worker slots.
+    /// Creates a scheduler that runs at most `worker_slots` queries on worker threads at once.
     pub(super) fn new(context: &NodeContext, worker_slots: usize) -> Self {
         let account = &context.memory.queries;
         let running = usize::try_from(context.config.node.limits.queries_running_max).unwrap_or(usize::MAX);
@@ -133,7 +134,7 @@ impl SharedQueryScheduler {
         opened.map(|number| self.handle(number))
     }
 
-    /// Registers a tail or a read for another node.
+    /// Registers a live tail, or a shard read for another node, with the query scheduler.
     pub(super) fn open(&self, kind: QueryOrigin) -> QueryHandle {
         self.handle(self.update(|state| state.core.open(kind)))
     }
@@ -194,7 +195,7 @@ impl QueryHandle {
         self.0.number.0
     }
 
-    /// Waits until the query may continue, without taking a worker slot.
+    /// Waits until the query may continue, without taking a worker thread.
     ///
     /// # Errors
     /// `QueryError::NoRoom` if the query times out waiting for memory.
@@ -273,7 +274,7 @@ impl QueryHandle {
     }
 }
 
-/// A query's time slice. Dropping it frees the worker slot.
+/// A query's permission to use a worker thread for a while. Dropping it frees the thread for another query.
 #[derive(Debug)]
 pub(super) struct TimeSlice {
     cost: QueryHandle,
@@ -302,7 +303,7 @@ impl TimeSlice {
     }
 
     /// Decides whether the scan should continue or pause. It runs for a minimum time after `since`, and indefinitely if no query is waiting
-    /// for a worker slot.
+    /// for a worker thread.
     pub(super) fn scan_control(&self, since: Instant) -> ScanControl {
         let SliceState::Running { interrupted, allowance } = &self.state else { return ScanControl::Continue };
         if !self.cost.0.scheduler.0.has_waiters.load(Ordering::Relaxed) {

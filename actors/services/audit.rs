@@ -6,7 +6,7 @@ use crate::context::NodeContext;
 use crate::ingest::IngestAdmission;
 use crate::supervision::{ChildSpec, ROOT};
 
-/// Creates the handle through which events are recorded.
+/// Creates the handle through which audit events are recorded.
 pub fn handle(context: &NodeContext) -> Audit {
     Audit::new(context.tree.register("audit", Some(ROOT)), context.env.clone())
 }

@@ -9,7 +9,7 @@ use crate::tls::Tls;
 use crate::tls::metrics::TlsMetrics;
 use crate::tls::watch::{CertificateWatcher, CertificatesArguments};
 
-/// Without TLS, the service has no actor.
+/// Creates the service that reloads TLS certificates. Without TLS, it has no actor.
 pub fn service(context: &NodeContext, tls: Option<Tls>) -> Service {
     let (service, env, metrics) =
         (Service::new("certificates"), context.env.clone(), context.metrics.of::<TlsMetrics>());

@@ -6,7 +6,7 @@ use crate::issuers::{Issuers, IssuersActor};
 use crate::listeners::http::admin::login;
 use crate::supervision::{ChildSpec, ROOT};
 
-/// Without configured issuers, the service has routes but no actor.
+/// Creates the service for external token issuers. If none is configured, it has routes but no actor.
 pub fn service(context: &NodeContext, issuers: &Issuers) -> Service {
     let service = Service::new("issuers").routes(login::routes(issuers.clone()));
     if issuers.is_empty() {

@@ -10,7 +10,7 @@ use crate::links::{Inbound, LinksActor, LinksArguments, SUPERVISOR, metrics};
 use crate::supervision::{ChildSpec, ROOT, RestartPolicy};
 use crate::transport::Transport;
 
-/// `transport` is `None` on a single node and in the simulation.
+/// Creates the service that connects to peers. `transport` is `None` on a single node and in the simulation.
 pub fn service(context: &NodeContext, transport: Option<Transport>, metadata: &MetadataHandle) -> Service {
     metrics::register(&context.metrics, &context.links);
     let (address, context, metadata) =

@@ -15,7 +15,7 @@ use crate::supervision::{ChildSpec, RestartPolicy};
 
 const SUPERVISOR: &str = "listeners";
 
-/// Without `listening`, the supervisor has no children. `closing` becomes true when the node shuts down.
+/// Creates the service that accepts clients. Without `listening`, it opens no listeners. `closing` becomes true when the node shuts down.
 pub fn service(
     context: &NodeContext,
     listening: Option<ListenerSockets>,

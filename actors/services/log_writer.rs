@@ -9,7 +9,7 @@ use crate::context::NodeContext;
 use crate::supervision::{ChildSpec, RestartPolicy};
 use crate::wal_writer::{WalMetrics, WalWriter, WalWriterArguments};
 
-/// `wal` must be recovered and synced. The log writer is never restarted: if it fails, the node stops.
+/// Creates the service that writes the WAL, which must be recovered and synced. Its actor is never restarted: if it fails, the node stops.
 pub fn service(context: &NodeContext, wal: Wal) -> Service {
     let (env, node_state, metrics) = (context.env.clone(), context.state.clone(), context.metrics.of::<WalMetrics>());
     let arguments = Mutex::new(Some(WalWriterArguments { wal, env, node_state, metrics }));

@@ -15,7 +15,7 @@ use crate::metadata::{
 };
 use crate::supervision::{Address, ChildSpec, ROOT, RestartPolicy};
 
-/// Gives other services access to the metadata actor and to the handshake that it publishes.
+/// Gives other services access to the metadata actor and to the current contents of this node's handshake with its peers.
 #[derive(Clone, Debug)]
 pub struct MetadataHandle {
     pub(super) address: Address<MetadataMessage>,
@@ -23,7 +23,7 @@ pub struct MetadataHandle {
 }
 
 impl MetadataHandle {
-    /// `identity` and `generations` are the values stored in the data directory.
+    /// Creates the handle. `identity` and `generations` are the values stored in the data directory.
     pub fn new(context: &NodeContext, identity: NodeIdentity, generations: Generations) -> Self {
         let formation = Formation::new(settings(context), identity).with_generations(generations);
         let greeting = Handshake::new(formation, context.env.boot, Arc::clone(&context.build));

@@ -40,10 +40,10 @@ use crate::links::Method;
 use crate::listeners::http::routes::Routes;
 use crate::supervision::{ChildSpec, ROOT, RestartPolicy, SupervisorActor, SupervisorMessage};
 
-/// Creates a child spec once the peer methods of all services are known.
+/// Creates the specification of a supervised actor once the node-to-node RPC methods of all services are known.
 type ChildFactory = Box<dyn FnOnce(&PeerMethods) -> ChildSpec + Send>;
 
-/// The parts that one feature contributes to a node. Each part is optional.
+/// The actors, HTTP routes and node-to-node RPC methods that one feature contributes to a node. Each is optional.
 #[must_use]
 pub struct Service {
     name: &'static str,
@@ -62,13 +62,14 @@ impl Service {
         self.child_with_peer_methods(move |_| spec)
     }
 
-    /// Like [`Self::child`], for an actor that needs the peer methods of all services, including later ones.
+    /// Like [`Self::child`], for an actor that needs the node-to-node RPC methods of all services, including later ones.
     pub fn child_with_peer_methods(mut self, make: impl FnOnce(&PeerMethods) -> ChildSpec + Send + 'static) -> Self {
         self.children.push(Box::new(make));
         self
     }
 
-    /// Adds a vital supervisor that has the service's name and no work of its own. Each of its incarnations calls `children`.
+    /// Adds a supervisor that has the service's name and no work of its own. It calls `children` each time it starts. The node stops if it
+    /// keeps failing.
     pub fn supervisor(
         self,
         context: &NodeContext,
@@ -94,7 +95,7 @@ impl Service {
     }
 }
 
-/// The combined parts of a node's services.
+/// The combined actors, routes and RPC methods of a node's services.
 #[derive(Default)]
 pub struct ServiceTable {
     children: Vec<ChildFactory>,

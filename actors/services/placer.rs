@@ -13,7 +13,7 @@ pub fn service(context: &NodeContext) -> Service {
         .child(ChildSpec::new(&address, context.env.knobs.isolated, move || (Placer, for_child.clone())))
         .peer_method(Method::Report, context, |context, call| call.answer.send(Ok(NodeReport::of(context).encode())))
         .peer_method(Method::Plan, &address, |placer, call| {
-            // If the placer is not running, dropping the message tells the peer that there is no response.
+            // If the placer actor is not running, dropping the message tells the peer that there is no response.
             drop(placer.cast(PlacerMessage::GetPlan(PlanReply::Peer(call.answer))));
         })
 }

@@ -57,7 +57,7 @@ impl MetricSet for BellMetrics {
     }
 }
 
-/// Counts its messages, and replies to each with the count.
+/// A test actor that counts its messages, and replies to each with the count.
 struct Bell;
 
 type Ring = oneshot::Sender<u64>;
@@ -83,7 +83,7 @@ fn ring(bell: &Address<Ring>) -> oneshot::Receiver<u64> {
     count
 }
 
-/// Returns a service with an actor, a route, a peer method and a metric. `peer_methods` receives the node's complete table.
+/// Returns a test service with an actor, a route, an RPC method and a metric. `peer_methods` receives the RPC handlers of all services.
 fn bell_service(context: &NodeContext, method: Method, peer_methods: oneshot::Sender<PeerMethods>) -> Service {
     let (address, metrics) = (context.tree.register("bell", Some(ROOT)), context.metrics.of::<BellMetrics>());
     let spec = ChildSpec::new(&address, RestartPolicy::ISOLATED, move || (Bell, Arc::clone(&metrics)));
@@ -104,7 +104,7 @@ fn bell_service(context: &NodeContext, method: Method, peer_methods: oneshot::Se
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_service_needs_only_an_entry_in_the_list() {
     let (mut node, (sender, peer_methods)) = (single_node(), oneshot::channel());
-    // Every wire number is in use, so the test frees one.
+    // Every RPC method number is in use, so the test removes a service to free one.
     node.services.retain(|service| service.name != "live");
     node.services.push(bell_service(&node.context, Method::Live, sender));
     let node = node.start().await.unwrap();

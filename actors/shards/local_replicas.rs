@@ -43,13 +43,13 @@ pub enum LocalReplicaState {
 }
 
 impl LocalReplicas {
-    /// Reads the list from the registry. Blocking.
+    /// Reads the list of local replicas from the node's key-value file. Blocking.
     pub fn read(registry: &mut Registry) -> Result<Self, ActorError> {
         let Some(stored) = registry.local_replicas()? else { return Ok(Self::default()) };
         Ok(rmp_serde::from_slice(&stored)?)
     }
 
-    /// Writes the list durably. Blocking.
+    /// Writes the list of local replicas durably. Blocking.
     pub fn write(&self, registry: &mut Registry) -> Result<(), SnapshotError> {
         registry.set_local_replicas(&rmp_serde::to_vec(self).expect("serializing plain data cannot fail"))
     }

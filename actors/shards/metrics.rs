@@ -127,7 +127,7 @@ impl ScrubMetrics {
         self.damaged.inc();
     }
 
-    /// Counts a repair with the outcome `repaired`, `renewed` or `failed`.
+    /// Counts a file repair. The outcome is `repaired`, `failed`, or `renewed` if a new snapshot was requested instead.
     pub fn repair_ended(&self, outcome: &'static str) {
         self.repairs.get_or_create(&[("outcome", outcome.into())]).inc();
     }

@@ -45,25 +45,25 @@ use tokio::time::Instant;
 
 #[derive(Debug)]
 pub enum ShardsMessage {
-    /// The metadata group applied an entry, so the assignments may have changed.
+    /// The metadata group applied an entry, so the replicas assigned to this node may have changed.
     ClusterChanged,
     Tick,
-    /// A write of the local replica list ended.
+    /// Writing the list of this node's replicas to disk has succeeded or failed.
     Saved(Result<LocalReplicas, (ErrorClass, String)>),
     /// Retries writing the local replica list.
     RetrySave,
-    /// The deletion of a removed replica's files ended. `Ok(false)` means that some are still leased to a transfer.
+    /// The deletion of a removed replica's files ended. `Ok(false)` means that some remain because a peer is still fetching them.
     FilesDeleted(ShardId, Result<bool, String>),
 }
 
-/// Supervises the shards of a node.
+/// The actor that starts, stops and supervises the shard replicas of a node.
 #[derive(Debug)]
 pub struct Shards;
 
 #[derive(Clone, Debug)]
 pub struct ShardsArguments {
     pub context: NodeContext,
-    /// Stores the local replica list.
+    /// The node's local key-value file, which stores the list of its replicas.
     pub registry: SharedRegistry,
     /// Serializes writes of the local replica list, also across restarts of this actor.
     pub write_lock: GroupDir,
@@ -78,7 +78,7 @@ pub struct ShardsState {
     children: Children,
     /// The durable replica list. A replica is started or deleted only after this list records it.
     local_replicas: LocalReplicas,
-    /// True while a newer list is being written.
+    /// True while a newer list of local replicas is being written to disk.
     saving: bool,
     replicas: BTreeMap<ShardId, RunningReplica>,
     ticks: u64,
@@ -89,9 +89,9 @@ pub struct ShardsState {
 struct RunningReplica {
     replica: ReplicaId,
     phase: RunPhase,
-    /// True once the deletion of its Raft log was requested.
+    /// True once the deletion of the removed replica's Raft log was requested.
     raft_log_deleted: bool,
-    /// The earliest time for the next attempt to delete its files.
+    /// The earliest time for the next attempt to delete the removed replica's files.
     not_before: Instant,
 }
 
@@ -128,10 +128,10 @@ impl Actor for Shards {
         drop(myself.cast_every(limits::TICK * limits::TICKS_AT_ONCE, || ShardsMessage::Tick));
         let (watcher, mut cluster) = (myself.clone(), context.state.cluster().subscribe());
         tokio::spawn(async move {
-            // Ends when this incarnation stops or the shared node state is dropped.
+            // The task ends when this actor stops or the shared node state is dropped.
             while watcher.cast(ShardsMessage::ClusterChanged).is_ok() && cluster.changed().await.is_ok() {}
         });
-        // Resume the deletions that an earlier incarnation did not finish.
+        // Resume the replica deletions that were not finished before this actor restarted.
         let replicas = local_replicas
             .removed()
             .map(|(shard, replica)| (shard, RunningReplica::new(replica, RunPhase::Stopping)))
@@ -203,7 +203,7 @@ impl ShardsState {
                 self.save(next);
             }
         }
-        // Computed only if a replica starts, which is much rarer than a cluster change.
+        // The preferred leaders are computed only if a replica starts, which is much rarer than a cluster change.
         let preferred = LazyCell::new(|| cluster.shards().preferred_leaders(&cluster.draining()));
         for (shard, replica) in self.local_replicas.live().collect::<Vec<_>>() {
             if self.replicas.contains_key(&shard) || assigned_replicas.get(&shard) != Some(&replica) {
@@ -252,7 +252,7 @@ impl ShardsState {
         self.saving = true;
         let registry = self.registry.clone();
         let panicked = ShardsMessage::Saved(Err((ErrorClass::Fatal, "the write panicked".to_owned())));
-        // No write runs after this incarnation stops, because the next one has already read the registry.
+        // The write is skipped if this actor has restarted meanwhile, because the restarted actor has already read the stored list.
         self.write_lock.run_for(&self.context.env, &self.myself, panicked, move || {
             let written = next.write(&mut registry.lock()).map(|()| next);
             ShardsMessage::Saved(written.map_err(|error| (error.class(), error.to_string())))
@@ -278,7 +278,7 @@ impl ShardsState {
             }
         };
         for (shard, replica) in next.removed() {
-            // A removed replica may have files even if it never ran in this incarnation.
+            // A removed replica may have files even if it has not run since this actor started.
             self.replicas.entry(shard).or_insert_with(|| RunningReplica::new(replica, RunPhase::Stopping));
         }
         (self.local_replicas, self.saving) = (next, false);
@@ -319,7 +319,7 @@ impl ShardsState {
         Ok(())
     }
 
-    /// Schedules a retry if files could not be deleted or are still leased.
+    /// Handles the result of deleting a removed replica's files. Schedules a retry if that failed or a peer is still fetching some.
     fn files_deleted(&mut self, shard: ShardId, outcome: Result<bool, String>) {
         let Some(running) = self.replicas.get_mut(&shard).filter(|running| running.phase == RunPhase::Deleting) else {
             return;
@@ -427,7 +427,7 @@ fn sealer_spec(context: &NodeContext, shard: ShardId, dir: &GroupDir) -> ChildSp
     })
 }
 
-/// Returns the child spec of a group's snapshotter.
+/// Returns the specification of the supervised actor that writes a Raft group's snapshots.
 pub fn snapshotter_spec(context: &NodeContext, shard: ShardId, dir: &GroupDir) -> ChildSpec {
     let address = context.tree.register(&format!("{shard}/snapshotter"), Some(&shard.to_string()));
     let (context, dir) = (context.clone(), dir.clone());
@@ -451,7 +451,7 @@ pub struct GroupConfig {
     pub leads_first: bool,
 }
 
-/// Returns the child spec of a group's replica.
+/// Returns the specification of the supervised actor that runs a Raft group's local replica.
 pub fn replica_spec(context: &NodeContext, group: GroupConfig, dir: &GroupDir) -> ChildSpec {
     let shard = group.shard;
     let address = context.state.shards().replica(shard).expect("every assigned shard has a replica address");

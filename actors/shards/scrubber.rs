@@ -46,21 +46,21 @@ pub enum SuspectFile {
 
 #[derive(Debug)]
 pub enum ScrubberMessage {
-    /// Starts a round.
+    /// Starts a scrub round, which checks every file of the replica for corruption.
     Round,
-    /// A round ended, with the number of bytes read.
+    /// A scrub round ended, with the number of bytes read.
     RoundEnded(Result<u64, String>),
     /// Checks a file and repairs it if it is damaged.
     Check(SuspectFile),
-    /// A check found damage, and the repair is starting.
+    /// Checking a file found corruption, and its repair is starting.
     Damaged(Damage),
-    /// A check, including any repair, ended.
+    /// Checking one file for corruption, including any repair, has ended.
     CheckEnded(SuspectFile, Result<CheckResult, String>),
     /// Another node's replica has different records at these offsets.
     Diverges(NodeId, (Offset, Offset)),
 }
 
-/// The result of checking one file.
+/// The result of checking one file for corruption and repairing it.
 #[derive(Debug)]
 pub enum CheckResult {
     /// There is nothing to repair.
@@ -93,7 +93,7 @@ pub struct ScrubberState {
     checked: BTreeMap<SuspectFile, Instant>,
     /// Damaged files that are not yet repaired.
     damaged: BTreeSet<String>,
-    /// The divergences that this incarnation has already reported.
+    /// The segments, by node and first offset, already reported as having different records on another replica.
     diverging: BTreeSet<(NodeId, Offset)>,
 }
 
@@ -107,13 +107,13 @@ impl Drop for AbortOnDrop {
     }
 }
 
-/// Returns the child spec of a group's scrubber.
+/// Returns the specification of the supervised actor that finds and repairs a Raft group's damaged files.
 pub fn scrubber_spec(context: &NodeContext, shard: ShardId, dir: &GroupDir) -> ChildSpec {
     let arguments = ScrubberArguments { shard, dir: dir.clone(), context: context.clone() };
     ChildSpec::new(&scrubber_address(context, shard), context.env.knobs.isolated, move || (Scrubber, arguments.clone()))
 }
 
-/// Returns the address of a group's scrubber.
+/// Returns the address of the actor that finds and repairs a Raft group's damaged files.
 pub fn scrubber_address(context: &NodeContext, shard: ShardId) -> Address<ScrubberMessage> {
     context.tree.register(&format!("{shard}/scrubber"), Some(&shard.to_string()))
 }
@@ -151,7 +151,7 @@ impl Actor for Scrubber {
                 let (worker, clear) = (state.worker.clone(), state.check.is_none());
                 state.round = Some(AbortOnDrop(tokio::spawn(async move {
                     let outcome = worker.round(clear).await;
-                    // The result is not needed if this incarnation has stopped.
+                    // The result is not needed if this run of the actor has ended.
                     let _ = worker.myself.cast(ScrubberMessage::RoundEnded(outcome));
                 })));
             }
@@ -197,7 +197,7 @@ impl ScrubberState {
         let worker = self.worker.clone();
         self.check = Some(AbortOnDrop(tokio::spawn(async move {
             let outcome = worker.check(suspect).await;
-            // The result is not needed if this incarnation has stopped.
+            // The result is not needed if this run of the actor has ended.
             let _ = worker.myself.cast(ScrubberMessage::CheckEnded(suspect, outcome));
         })));
     }
@@ -259,7 +259,7 @@ impl ScrubberState {
     }
 }
 
-/// Does the file and network work for one incarnation of the scrubber.
+/// Does the file and network work of checking and repairing one replica's files.
 #[derive(Clone, Debug)]
 struct ScrubWorker {
     myself: SelfRef<ScrubberMessage>,
@@ -280,12 +280,12 @@ impl ScrubWorker {
 
     /// Queues a damaged file for repair.
     fn report_suspect(&self, suspect: SuspectFile) {
-        // If this incarnation has stopped, the next one finds the damage again.
+        // If this actor has stopped, its next run finds the damage again.
         let _ = self.myself.cast(ScrubberMessage::Check(suspect));
     }
 
-    /// Checks every file once and returns the number of bytes read. If `clear` is set, no repair is running, and unfinished downloads are
-    /// deleted first.
+    /// Checks every file of the replica for corruption and returns the number of bytes read. If `clear` is set, no repair is running, and
+    /// unfinished downloads are deleted first.
     async fn round(&self, clear: bool) -> Result<u64, String> {
         let check = move |disk: &dyn Disk, shard: ShardId| {
             if clear {
@@ -345,7 +345,7 @@ impl ScrubWorker {
         for node in self.sources() {
             if let Ok(manifest) = self.manifest(node, false).await {
                 for offsets in diverging(&files.segments, &manifest.segments) {
-                    // If this incarnation has stopped, the next one finds the divergence again.
+                    // If this actor has stopped, its next run finds the divergence again.
                     let _ = self.myself.cast(ScrubberMessage::Diverges(node, offsets));
                 }
             }
@@ -376,7 +376,7 @@ impl ScrubWorker {
     }
 
     fn damaged(&self, damage: &Damage) {
-        // If this incarnation has stopped, the next one finds the damage again.
+        // If this actor has stopped, its next run finds the damage again.
         let _ = self.myself.cast(ScrubberMessage::Damaged(damage.clone()));
     }
 
@@ -445,7 +445,7 @@ impl ScrubWorker {
         replica.is_some_and(|replica| replica.cast(ReplicaMessage::Seal { force_trim: false }).is_ok())
     }
 
-    /// Fetches and installs an intact replacement from any node that has one.
+    /// Replaces a damaged file with an intact one from any node that has it.
     async fn fetch_replacement(&self, wanted: DamagedFile) -> Result<Vec<Segment>, String> {
         let mut failed = "there is no other node to copy from".to_owned();
         for round in 0..limits::TRANSFER_ROUNDS_MAX {
@@ -487,7 +487,7 @@ impl ScrubWorker {
         }
     }
 
-    /// Downloads a file next to the ones that it will replace.
+    /// Downloads a replacement file from another node, next to the damaged files that it will replace.
     async fn download(&self, node: NodeId, lease: u64, offer: &Replacement) -> Result<(), String> {
         let context = &self.arguments.context;
         let name = repair::replacement_name(&offer.name());

@@ -29,21 +29,21 @@ use crate::supervision::{Actor, ActorError, Address, SelfRef};
 
 #[derive(Debug)]
 pub enum SealerMessage {
-    /// Writes the seal's segment.
+    /// Writes the records that a seal cut from the head as a segment.
     Seal(SealerJob),
-    /// Compacts these segments, as the seal requests.
+    /// Compacts these segments into one, as the seal's Raft entry requests.
     Compact(SealerJob, Vec<Arc<Segment>>),
 }
 
-/// A job for the sealer.
+/// A request to write or compact the segments for one seal entry of the Raft log.
 #[derive(Debug)]
 pub struct SealerJob {
     pub work: Arc<SealWork>,
     /// The leader's node, if it is known and is not this node.
     pub leader: Option<NodeId>,
-    /// Shared by all jobs of this seal.
+    /// The segments already written for this seal, shared by all its jobs so that a retry does not write them again.
     pub done: Arc<SealResultCache>,
-    /// The replica incarnation that waits for the result.
+    /// The replica actor that waits for the result.
     pub reply: SelfRef<ReplicaMessage>,
 }
 
@@ -85,7 +85,7 @@ impl Actor for Sealer {
         _: &SelfRef<SealerMessage>,
         arguments: SealerArguments,
     ) -> Result<SealerArguments, ActorError> {
-        // A replica that is not running yet has no job to resend.
+        // Tell the replica to resend any job that was lost. A replica that is not running yet has none.
         let _ = arguments.replica.cast(ReplicaMessage::WorkerStarted(SealStage::Segment));
         let _ = arguments.replica.cast(ReplicaMessage::WorkerStarted(SealStage::Compaction));
         Ok(arguments)

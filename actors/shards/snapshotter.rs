@@ -26,28 +26,28 @@ use crate::supervision::{Actor, ActorError, Address, SelfRef};
 
 #[derive(Debug)]
 pub enum SnapshotterMessage {
-    /// Writes the snapshot of a seal.
+    /// Writes the snapshot that completes a seal.
     Write {
         work: Arc<SealWork>,
-        /// All segments of the shard, including this seal's. Empty for the metadata group.
+        /// All segments of the shard, including the one just sealed. Empty for the metadata group.
         manifest: Vec<SegmentMeta>,
-        /// Offset ranges of segments that the manifest replaces with others.
+        /// Offset ranges of old segments that compaction or repair has replaced with others.
         replaced: BTreeSet<(Offset, Offset)>,
-        /// The group's members at the seal.
+        /// The Raft group's members at the snapshot's index.
         members: Members,
-        /// The replica incarnation that waits for the result.
+        /// The replica actor that waits for the result.
         reply: SelfRef<ReplicaMessage>,
     },
     /// Deletes segments that a durable snapshot no longer lists.
     Remove { shard: ShardId, obsolete: ObsoleteSegments },
-    /// A deletion attempt ended.
+    /// An attempt to delete obsolete segment files has ended.
     Removed {
         shard: ShardId,
         obsolete: ObsoleteSegments,
-        /// The number of files that remain because they are leased.
+        /// The number of files that remain because a peer is still fetching them.
         left: Result<usize, StateMachineError>,
     },
-    /// A job of this incarnation panicked on a worker thread. Contains the job's name, for the supervision tree.
+    /// A background job of this actor panicked on a worker thread. Contains the job's name, for the supervision tree.
     WorkPanicked(&'static str),
 }
 
@@ -91,7 +91,7 @@ pub struct SnapshotterArguments {
 #[derive(Debug)]
 pub struct SnapshotterState {
     arguments: SnapshotterArguments,
-    /// The deletion that is waiting to be retried, and its timer.
+    /// The obsolete segments whose deletion is waiting to be retried, and the retry timer.
     retry: Option<(ObsoleteSegments, JoinHandle<()>)>,
 }
 
@@ -105,7 +105,7 @@ impl Actor for Snapshotter {
         _: &SelfRef<SnapshotterMessage>,
         arguments: SnapshotterArguments,
     ) -> Result<SnapshotterState, ActorError> {
-        // A replica that is not running yet has no job to resend.
+        // Tell the replica to resend any job that was lost. A replica that is not running yet has none.
         let _ = arguments.replica.cast(ReplicaMessage::WorkerStarted(SealStage::Snapshot));
         Ok(SnapshotterState { arguments, retry: None })
     }
@@ -126,7 +126,7 @@ impl Actor for Snapshotter {
                     let outcome = work.write_snapshot(&disk, manifest, &members);
                     let obsolete = ObsoleteSegments::new(work.first_offset(), replaced);
                     if outcome.is_ok() && obsolete != ObsoleteSegments::default() {
-                        // If this incarnation has stopped, the replica deletes the files at its next start.
+                        // If this run of the actor has ended, the replica deletes the files at its next start.
                         let _ = myself.cast(SnapshotterMessage::Remove { shard: work.shard(), obsolete });
                     }
                     ReplicaMessage::SnapshotWritten { through, outcome }
@@ -149,7 +149,8 @@ impl Actor for Snapshotter {
 }
 
 impl SnapshotterState {
-    /// Schedules a retry if files are leased or the deletion failed. All pending deletions share one timer.
+    /// Handles the result of deleting obsolete segments. Schedules a retry if that failed or a peer is still fetching some. All pending
+    /// deletions share one timer.
     fn removed(
         &mut self,
         myself: &SelfRef<SnapshotterMessage>,

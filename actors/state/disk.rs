@@ -3,13 +3,13 @@
 use millpond_api::status::{DiskUsage, Watermark};
 use tokio::sync::watch;
 
-/// Free disk space as last seen by the log writer.
+/// Free disk space as last seen by the WAL writer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DiskSpace {
     /// There is enough space for ingest.
     #[default]
     Ample,
-    /// Only the reserve is left. Ingest is refused, but consensus continues.
+    /// Only the disk space reserved for Raft is left. Ingest is refused, but consensus continues.
     ReserveOnly,
 }
 

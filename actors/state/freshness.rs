@@ -15,18 +15,18 @@ use super::cluster::ClusterView;
 /// A successful check of the cluster state against the leader of the metadata group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Confirmation {
-    /// When this node sent the request. It has applied everything that the leader had applied by then.
+    /// When this node asked the metadata group's leader for confirmation. It has applied everything that the leader had applied by then.
     pub requested_at: Instant,
-    /// When a majority last acknowledged that leader. Every command committed before this is applied here.
+    /// When a majority last acknowledged the metadata group's leader. Every command committed before this is applied on this node.
     pub as_of: Instant,
 }
 
-/// The lease under which this node checks tokens against its own view of the cluster.
+/// Tracks whether this node's copy of the cluster state is recent enough to check tokens against it.
 #[derive(Debug)]
 pub struct Freshness {
     cluster: ClusterView,
     last: watch::Sender<Option<Confirmation>>,
-    /// Whether a request is waiting for the next confirmation.
+    /// Whether a request is waiting for the next check that the cluster state is up to date.
     wanted: AtomicBool,
     /// Whether this node authenticates its clients.
     required: AtomicBool,
@@ -60,11 +60,12 @@ impl Freshness {
         self.last_confirmation().is_some_and(|last| last.as_of.elapsed() < limits::TOKEN_LEASE)
     }
 
-    /// Returns whether to request a confirmation now, and clears the demand of [`Self::catch_up`]. A cluster without authentication
-    /// and tokens needs no confirmations.
+    /// Returns whether to check the cluster state against the metadata group's leader now, and clears any pending request from
+    /// [`Self::catch_up`]. A cluster without authentication and tokens needs no such checks.
     pub fn take_confirmation_due(&self) -> bool {
         let is_used = self.required.load(Ordering::Relaxed) || self.cluster.borrow().access().tokens().next().is_some();
-        // Once a node has started to confirm, it continues: if it is the leader, its peers inherit the age of its confirmation.
+        // Once a node has started to check that its cluster state is current, it continues: if it is the leader, its peers' state is only
+        // as fresh as its own last check.
         let is_due =
             self.last_confirmation().map_or(is_used, |last| last.requested_at.elapsed() >= limits::STATE_CONFIRM_EVERY);
         self.wanted.swap(false, Ordering::Relaxed) || is_due
@@ -92,7 +93,7 @@ impl Freshness {
     /// # Errors
     /// `StaleClusterState` if the cluster state is too old to check the token; otherwise the reason why the token is invalid.
     pub fn identify(&self, hash: &TokenHash, now: i64) -> Result<Principal, AccessError> {
-        // The confirmation is read first, so the state that is read next is at least as new.
+        // Check freshness first, so that the cluster state that is read next is at least as new.
         if !self.is_fresh() {
             return Err(AccessError::StaleClusterState);
         }

@@ -21,7 +21,8 @@ use millpond::shard::HeadSize;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// The size limits for all heads of a node. `unsealed` and `sealing` are in raw bytes.
+/// The size limits for all heads (records in memory) of a node, in uncompressed bytes: `unsealed` for records that wait, and `sealing` for
+/// those being written to segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HeadLimits {
     unsealed: u64,
@@ -38,9 +39,9 @@ pub struct HeadUsage {
     pub shard: ShardId,
     /// Whether this node leads the shard. Only the leader can start a seal.
     pub led: bool,
-    /// The unsealed bytes, weighted by [`HeadLimits::weighted_size`].
+    /// The size of the head's records that are not being written to a segment yet, as computed by [`HeadLimits::weighted_size`].
     pub unsealed: u64,
-    /// The bytes that are being sealed and are not in a registered segment yet.
+    /// The size of the head's records that are being written to a segment that is not durable yet.
     pub sealing: u64,
     /// Whether another node with a replica of the shard has requested seals.
     pub seal_requested: bool,
@@ -51,24 +52,24 @@ pub struct HeadUsage {
 pub struct HeadTotals {
     /// The number of local shard replicas.
     pub replicas: u64,
-    /// Unsealed and sealing bytes, weighted by [`HeadLimits::weighted_size`].
+    /// The size of all records in the heads, including those being written to segments, as computed by [`HeadLimits::weighted_size`].
     pub bytes: u64,
-    /// The part of `bytes` that is unsealed.
+    /// The part of `bytes` that is not being written to a segment yet.
     pub unsealed: u64,
-    /// The highest [`HeadLimits::excess`] among the other nodes that hold the shard being written.
+    /// The worst memory overrun among the other nodes that hold the shard being written, in millionths of the way to the hard limit.
     pub peer_excess: u64,
 }
 
 /// A node's memory pressure, as announced to the leaders of the shards it follows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryPressure {
-    /// See [`HeadLimits::excess`].
+    /// How far the node's heads exceed their size limits, in millionths of the way to the hard limit. 0 if they do not.
     pub excess: u64,
     /// Whether the node requests seals: its unsealed heads exceed their limit, and it cannot seal the shards that others lead.
     pub asks: bool,
 }
 
-/// The throttle's decision for one write.
+/// Whether a write is accepted now, delayed or refused, given the memory that heads use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ThrottleDecision {
     Now,
@@ -79,13 +80,14 @@ pub enum ThrottleDecision {
 }
 
 impl HeadLimits {
-    /// Creates the limits. `sealing` is capped at `unsealed`. The memory limits come from `plan`.
+    /// Creates the head size limits. `sealing` is capped at `unsealed`. The memory limits come from `plan`.
     pub fn new(unsealed: u64, sealing: u64, plan: &MemoryPlan) -> Self {
         Self { unsealed, sealing: sealing.min(unsealed), memory: plan.heads, keys: plan.keys }
     }
 
-    /// Returns how many of its `keys`, which use `memory` bytes, one of `replicas` replicas should keep, or `None` if they are within its
-    /// share. The result is a quarter below the share, so that the next trim is not due at once.
+    /// Returns how many idempotency keys a replica should keep, or `None` if they fit its equal share of the node's limit. It has `keys`
+    /// keys in `memory` bytes, and the node has `replicas` replicas. The result is a quarter below the share, so that the next trim is not
+    /// due at once.
     pub fn keys_to_keep(&self, replicas: u64, keys: u64, memory: u64) -> Option<u64> {
         let part = self.keys / replicas.max(1);
         (memory > part).then(|| scale(keys, part, memory) / 4 * 3)
@@ -126,12 +128,13 @@ impl HeadLimits {
         heads.unsealed > self.unsealed / 2
     }
 
-    /// Returns the pressure to announce to peers.
+    /// Returns this node's memory pressure, which it reports to its peers.
     pub fn pressure(&self, heads: HeadTotals) -> MemoryPressure {
         MemoryPressure { excess: self.excess(heads), asks: heads.unsealed > self.unsealed }
     }
 
-    /// Returns how far the heads exceed both limits, in millionths of the distance to the hard limit. At 0, writes are not throttled.
+    /// Returns how far the heads exceed the sum of the unsealed and sealing limits, in millionths of the distance to the hard limit. At 0,
+    /// writes are not throttled.
     fn excess(&self, heads: HeadTotals) -> u64 {
         let over = heads.bytes.saturating_sub(self.unsealed + self.sealing).min(self.sealing);
         scale(MILLION, over, self.sealing)
@@ -152,7 +155,8 @@ fn scale(whole: u64, of: u64, all: u64) -> u64 {
     u64::try_from(part).unwrap_or(u64::MAX)
 }
 
-/// Throttles the writes to one shard. Entries are spaced by a delay that grows with their size and with the node's excess.
+/// Throttles the writes to one shard. Raft entries are spaced by a delay that grows with their size and with how far the node's heads
+/// exceed their limits.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WriteThrottle {
     /// The earliest time at which the next entry is admitted.
@@ -182,7 +186,7 @@ impl WriteThrottle {
         if wait > limits::THROTTLE_DELAY_MAX {
             return ThrottleDecision::Refused;
         }
-        // All replicas on the node share its rate. Shards led by other nodes are throttled by their leaders.
+        // All replicas on the node share its throttled write rate. Shards led by other nodes are throttled by their leaders.
         let of_node = u128::from(bytes) * u128::from(heads.replicas.max(1));
         let nanos = of_node * u128::from(excess) * 1_000 / u128::from(limits::THROTTLED_BYTES_PER_SECOND);
         self.next_admission =

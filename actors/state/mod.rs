@@ -117,19 +117,19 @@ impl NodeState {
         self.parts.shutting_down.store(true, Ordering::Relaxed);
     }
 
-    /// Returns this node's announcement, without its HTTP address and memory pressure. `now` is this node's clock.
+    /// Returns the status that this node sends to its peers, without its HTTP address and memory pressure. `now` is this node's clock.
     pub fn announcement(&self, now: i64) -> Announcement {
         Announcement::new(self.may_lead(), now, self.shards().led_here())
     }
 
-    /// Records a peer's announcement in every part that it affects.
+    /// Records the status that a peer has reported: the shards it leads, its clock, its HTTP address and its memory pressure.
     pub fn record_announcement(&self, peer: NodeId, announcement: &Announcement) {
         self.peers().record(peer, announcement);
         self.time().record(peer, announcement.clock);
         self.shards().set_led_by(peer, |shard| announcement.leads_shard(shard));
     }
 
-    /// Discards the announcement of a peer that has disconnected, except for its clock and HTTP address.
+    /// Discards the reported status of a peer that has disconnected, except for its clock and HTTP address.
     pub fn peer_disconnected(&self, peer: NodeId) {
         self.peers().disconnect(peer);
         self.time().disconnect(peer);

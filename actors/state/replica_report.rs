@@ -51,7 +51,7 @@ pub struct ReplicaReport {
     pub leader: Option<NodeId>,
     /// The last index that was removed from the Raft log.
     pub trimmed: Index,
-    /// The last index whose records are in registered segments.
+    /// The last Raft index whose records are in durable segments.
     pub sealed: Index,
     pub applied: Index,
     pub committed: Index,
@@ -63,7 +63,7 @@ pub struct ReplicaReport {
     pub first_offset: Offset,
     /// The offset of the next record to be appended.
     pub next_offset: Offset,
-    /// Raw bytes of applied records that are not yet in a registered segment.
+    /// Uncompressed bytes of applied records that are not yet in a durable segment.
     pub head_bytes: u64,
     /// The part of `head_bytes` that is not being sealed yet.
     pub unsealed_bytes: u64,
@@ -73,7 +73,7 @@ pub struct ReplicaReport {
     /// The memory used by the records in `unsealed_bytes`.
     #[serde(default)]
     pub unsealed_memory: u64,
-    /// The number of registered segments.
+    /// The number of the replica's durable segments.
     pub segments: usize,
     /// The total size of the segment files.
     pub segment_bytes: u64,

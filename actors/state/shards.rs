@@ -27,7 +27,7 @@ pub struct ShardStatus {
 }
 
 impl ShardStatus {
-    /// Uses the hint only if the local replica knows no leader.
+    /// Sets the reported leader: the one that the local replica knows, or else the one that peers have named.
     fn resolve_leader(&mut self) {
         self.report.leader = self.raft_leader.or(self.leader_hint);
     }

@@ -38,9 +38,9 @@ pub struct TenantRates {
 
 #[derive(Debug, Default)]
 struct RateState {
-    /// Each tenant's allowance and the time of its last write, by the hash of its name.
+    /// Each tenant's rate limiter and the time of its last write, by the hash of its name.
     allowances: BTreeMap<u64, (TenantRateLimiter, Duration)>,
-    /// The last reported boot of each node.
+    /// The last reported boot id of each node, which reveals that it has restarted.
     nodes: BTreeMap<NodeId, BootId>,
 }
 
@@ -61,7 +61,7 @@ impl TenantRates {
         Self { node, cluster, started: Instant::now(), state: Mutex::default() }
     }
 
-    /// Returns the limiter's current time and its locked state.
+    /// Returns the time since the rate limiter was created, and its locked state.
     fn lock(&self) -> (Duration, MutexGuard<'_, RateState>) {
         (self.started.elapsed(), self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -86,8 +86,8 @@ impl TenantRates {
         allowance.take(now, bytes, rate)
     }
 
-    /// Returns the usage to send to peers: this node's own during `boot`, and that reported by others. If there is too much, the
-    /// most recently active tenants are kept.
+    /// Returns the bytes admitted per tenant, to send to peers: this node's own since it started as `boot`, and those reported by others.
+    /// If there are too many entries, the most recently active tenants are kept.
     pub fn usage(&self, boot: BootId) -> UsageReport {
         let (_, state) = self.lock();
         let mut tenants: Vec<_> = state.allowances.iter().collect();
@@ -100,7 +100,7 @@ impl TenantRates {
         usage.filter(|used| used.bytes > 0).take(limits::USAGE_ENTRIES_MAX).collect()
     }
 
-    /// Merges the usage that the peer `from` has reported.
+    /// Merges the bytes admitted per tenant that the peer `from` has reported.
     pub fn merge_usage(&self, from: (NodeId, BootId), usage: &UsageReport) {
         let rates = rates(&self.cluster.borrow());
         let (now, mut state) = self.lock();

@@ -72,8 +72,8 @@ impl ClusterTime {
         });
     }
 
-    /// Returns `now`, limited to slightly past the cluster's time. Shard time follows this value, so a single clock that jumps
-    /// forward expires nothing.
+    /// Returns `now`, limited to slightly past the median clock of the cluster. Leaders stamp Raft entries with this value, so a single
+    /// clock that jumps forward expires no keys or records.
     pub fn clamped_now(&self, now: i64) -> i64 {
         let ahead = i64::try_from(limits::SHARD_TIME_AHEAD_MAX.as_nanos()).expect("the limit fits in an i64");
         now.min(self.bounds(now).earliest.saturating_add(ahead))

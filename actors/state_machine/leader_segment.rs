@@ -11,7 +11,7 @@ use millpond::storage::segment::{Segment, SegmentWriter};
 use super::{StateMachine, StateMachineError};
 
 impl StateMachine {
-    /// Returns the registered segment with this first and last offset.
+    /// Returns the shard's durable segment with this first and last offset.
     pub fn segment(&self, (from, to): (Offset, Offset)) -> Option<Arc<Segment>> {
         let Self::Shard(state_machine) = self else { return None };
         let at = state_machine

@@ -75,9 +75,9 @@ impl StateMachineError {
 /// The result of applying one entry.
 #[derive(Debug)]
 pub enum ApplyResult {
-    /// A batch was applied. Has one result per sub-batch.
+    /// A Raft entry with records was applied. Has one result for each request's batch in it.
     Batch(Vec<SubBatchResult>),
-    /// The head was cut, and must be written as a segment and a snapshot.
+    /// A seal entry was applied: the head's records up to it must be written as a segment, followed by a snapshot.
     Seal(Arc<SealJob>),
     /// An entry of the metadata group was applied.
     Cluster {
@@ -101,7 +101,7 @@ pub enum StateMachine {
 #[derive(Debug)]
 pub struct ShardStateMachine {
     shard: Shard,
-    /// In offset order. Includes dropped segments that the newest snapshot still lists.
+    /// The shard's segments in offset order. Includes expired segments that the newest snapshot still lists.
     segments: Vec<Arc<Segment>>,
     sealed: Index,
     dropped: DroppedSegments,
@@ -138,7 +138,7 @@ impl StateMachine {
         }
     }
 
-    /// Returns the state that the lifecycle bases its decisions on. `term` is the replica's current Raft term.
+    /// Returns the state on which seal, compaction and retention decisions are based. `term` is the replica's current Raft term.
     pub fn progress(&self, is_leader: bool, term: Term) -> ReplicaProgress {
         let common =
             ReplicaProgress { is_leader, applied: self.applied(), sealed: self.sealed(), ..Default::default() };
@@ -154,7 +154,7 @@ impl StateMachine {
         }
     }
 
-    /// Returns the registered segments in offset order.
+    /// Returns the shard's durable segments in offset order.
     pub fn segment_statuses(&self) -> Vec<SegmentStatus> {
         let Self::Shard(state_machine) = self else { return Vec::new() };
         let status = |segment: &Arc<Segment>| {
@@ -188,7 +188,7 @@ impl StateMachine {
         }
     }
 
-    /// Returns the size of the applied records that are not yet in a registered segment.
+    /// Returns the size of the applied records that are not yet in a durable segment.
     pub fn head(&self) -> HeadSize {
         match self {
             Self::Shard(state_machine) => state_machine.shard.head(),
@@ -196,7 +196,7 @@ impl StateMachine {
         }
     }
 
-    /// Returns the size of the records that no seal has cut yet.
+    /// Returns the size of the head's records that are not being written to a segment yet.
     pub fn unsealed(&self) -> HeadSize {
         match self {
             Self::Shard(state_machine) => state_machine.shard.unsealed(),
@@ -220,7 +220,7 @@ impl StateMachine {
         }
     }
 
-    /// Returns the number of registered segments.
+    /// Returns the number of the shard's durable segments.
     pub fn segment_count(&self) -> usize {
         match self {
             Self::Shard(state_machine) => state_machine.segments.len(),
@@ -228,7 +228,7 @@ impl StateMachine {
         }
     }
 
-    /// Returns the total file size of the registered segments.
+    /// Returns the total file size of the shard's durable segments.
     pub fn segment_bytes(&self) -> u64 {
         match self {
             Self::Shard(state_machine) => state_machine.segments.iter().map(|segment| segment.meta().bytes).sum(),
@@ -257,7 +257,8 @@ impl StateMachine {
         }
     }
 
-    /// Writes shard time into a command before it is proposed. `now` is the leader's clock in nanoseconds. Shard time never decreases.
+    /// Writes the leader's clock, `now` in nanoseconds, into a command before it is proposed. The stamp is never earlier than that of the
+    /// last applied entry.
     pub fn stamp(&self, payload: Bytes, now: i64) -> Bytes {
         match self {
             Self::Shard(state_machine) if payload.len() >= Command::BATCH_OVERHEAD => {

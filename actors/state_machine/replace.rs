@@ -1,4 +1,4 @@
-//! Replaces registered segments after a compaction or a repair.
+//! Replaces a shard's segments after a compaction or a repair.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use millpond::storage::segment::Segment;
 use super::StateMachine;
 
 impl StateMachine {
-    /// Replaces the registered segments that cover the same offsets as `by`. Does nothing if no run of segments matches exactly.
+    /// Replaces the shard's segments that cover the same offsets as `by`. Does nothing if no run of segments matches exactly.
     pub fn replace(&mut self, by: &[Arc<Segment>]) {
         let Self::Shard(state_machine) = self else { return };
         let shared: Vec<_> = by.iter().map(|segment| state_machine.share_labels(segment)).collect();

@@ -18,7 +18,7 @@ use super::{DroppedSegments, ShardStateMachine, StateMachineError};
 pub struct RestoredSnapshot {
     /// The last entry that the snapshot covers.
     pub position: Position,
-    /// The group's members at that entry.
+    /// The Raft group's members at the snapshot's last entry.
     pub members: Members,
 }
 

@@ -1,4 +1,4 @@
-//! Unregisters the segments that retention dropped, and counts them.
+//! Removes the segments that retention expired from a shard's segment list, and counts them.
 
 use millpond::id::Offset;
 
@@ -21,7 +21,7 @@ impl StateMachine {
         }
     }
 
-    /// Returns the totals since the state machine was restored.
+    /// Returns the number and size of the segments that retention has removed since the state machine was restored.
     pub fn dropped(&self) -> DroppedSegments {
         match self {
             Self::Shard(state_machine) => state_machine.dropped,

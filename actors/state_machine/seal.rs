@@ -14,10 +14,10 @@ use millpond::storage::snapshot::{self, StoredMetadata};
 use super::replace::splice_segments;
 use super::{DroppedSegments, StateMachine, StateMachineError};
 
-/// The immutable input of the sealer and the snapshotter.
+/// The state captured for a seal, from which its segment and snapshot are written in the background.
 #[derive(Debug)]
 pub enum SealWork {
-    /// A shard's head and state at the seal entry.
+    /// A shard's head and state at the Raft entry that ordered the seal.
     Shard(Arc<SealJob>),
     /// The metadata group's state, which needs only a snapshot.
     Metadata {
@@ -43,7 +43,7 @@ impl SealWork {
         }
     }
 
-    /// Returns the first and last offset of the records that the seal cut.
+    /// Returns the first and last offset of the records that this seal writes to a segment.
     pub fn head(&self) -> Option<(Offset, Offset)> {
         if let Self::Shard(job) = self { job.offsets() } else { None }
     }
@@ -61,7 +61,7 @@ impl SealWork {
         }
     }
 
-    /// Encodes, verifies and writes the segment. Blocking.
+    /// Encodes the sealed records, verifies them and writes them as a segment. Blocking.
     pub fn write_segment(&self, disk: &Arc<dyn Disk>) -> Result<WrittenSegments, StateMachineError> {
         let Self::Shard(job) = self else { return Ok(WrittenSegments::default()) };
         let Some((from, _)) = job.offsets() else { return Ok(WrittenSegments::default()) };
@@ -101,7 +101,7 @@ impl SealWork {
 /// The segments that the sealer wrote for one seal.
 #[derive(Clone, Debug, Default)]
 pub struct WrittenSegments {
-    /// The sealed head, or `None` if no record arrived since the previous seal.
+    /// The segment with the head's records, or `None` if no record arrived since the previous seal.
     segment: Option<Arc<Segment>>,
     /// The compaction output, if the seal requested a compaction and it succeeded.
     compacted: Option<Arc<Segment>>,
@@ -127,8 +127,8 @@ impl WrittenSegments {
         self.segment.as_ref().map_or(0, |segment| segment.meta().bytes)
     }
 
-    /// Checks that these durable segments hold exactly the records that `work` cut and compacted. A snapshot that lists them
-    /// replaces those records in the Raft log.
+    /// Checks that these durable segments hold exactly the records that `work` sealed and compacted. A snapshot that lists them replaces
+    /// those records in the Raft log.
     pub fn assert_covers(&self, work: &SealWork) {
         let (shard, through) = (work.shard(), work.through());
         let [head, merged] = [&self.segment, &self.compacted].map(|segment| Some(segment.as_ref()?.meta().offsets()));

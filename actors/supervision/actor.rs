@@ -13,12 +13,12 @@ pub type ActorError = ActorProcessingErr;
 /// An actor, which handles one message at a time and has exclusive access to its state.
 pub trait Actor: Sized + Send + Sync + 'static {
     type Message: Send + 'static;
-    /// The arguments that each incarnation starts with.
+    /// The arguments that the actor gets at each start and restart.
     type Arguments: Send + 'static;
-    /// The in-memory state of one incarnation.
+    /// The actor's in-memory state, which is created anew at each restart.
     type State: Send + 'static;
 
-    /// Starts an incarnation. Messages sent to its address during the start are queued.
+    /// Creates the actor's state at each start and restart. Messages sent to its address during the start are queued.
     ///
     /// # Errors
     /// The supervisor counts an error or a panic as an exit.
@@ -75,7 +75,7 @@ impl<A: Actor> ActorWrapper<A> {
     }
 }
 
-/// Unregisters the incarnation from its address when it ends, for any reason.
+/// Detaches the actor's mailbox from its stable address when this run of the actor ends, for any reason.
 struct IncarnationGuard<M: Send + 'static>(SelfRef<M>);
 
 impl<M: Send + 'static> Drop for IncarnationGuard<M> {

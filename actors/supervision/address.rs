@@ -48,7 +48,7 @@ impl<M> fmt::Display for Undelivered<M> {
 
 impl<M> std::error::Error for Undelivered<M> {}
 
-/// The mailbox of one incarnation.
+/// The mailbox of one run of an actor. A restart creates a new one.
 pub(super) struct Mailbox<M> {
     actor: ActorRef<Envelope<M>>,
     counters: Arc<MailboxCounters>,
@@ -84,7 +84,7 @@ impl<M: Send + 'static> Mailbox<M> {
     }
 }
 
-/// Holds the mailbox of the current incarnation. Shared by the actor and all its addresses.
+/// Holds the current mailbox of an actor, which changes at each restart. Shared by the actor and all its addresses.
 pub(crate) struct ActorSlot<M> {
     record: Arc<ActorRecord>,
     current: RwLock<Option<Mailbox<M>>>,
@@ -125,7 +125,7 @@ impl<M: Send + 'static> ActorSlot<M> {
     }
 }
 
-/// An actor's stable address. [`super::TreeHandle::slot`] creates it before the actor starts, and it stays valid across restarts.
+/// An actor's stable address. [`super::TreeHandle::register`] creates it before the actor starts, and it stays valid across restarts.
 pub struct Address<M> {
     slot: Arc<ActorSlot<M>>,
 }
@@ -147,7 +147,7 @@ impl<M: Send + 'static> Address<M> {
         Self { slot }
     }
 
-    /// Returns the type-erased slot and a function that makes the actor panic.
+    /// Returns the type-erased holder of the actor's mailbox, and a function that makes the actor panic.
     pub(crate) fn erased(&self) -> (Arc<dyn Any + Send + Sync>, impl Fn() -> bool + Send + Sync + 'static) {
         let slot = Arc::clone(&self.slot);
         (Arc::clone(&self.slot) as Arc<dyn Any + Send + Sync>, move || slot.crash())
@@ -183,7 +183,7 @@ impl<M: Send + 'static> Address<M> {
     }
 }
 
-/// An actor's reference to its own incarnation. Messages sent through it never reach a later incarnation.
+/// A reference to one incarnation of an actor, which is one run between restarts. Messages sent through it never reach a later one.
 pub struct SelfRef<M> {
     slot: Arc<ActorSlot<M>>,
     mailbox: Mailbox<M>,
@@ -206,7 +206,7 @@ impl<M: Send + 'static> SelfRef<M> {
         self.slot.record.name()
     }
 
-    /// Returns the incarnation number, starting at 1.
+    /// Returns the number of this run of the actor. It starts at 1 and increases with each restart.
     pub fn incarnation(&self) -> Incarnation {
         self.mailbox.incarnation
     }
@@ -216,7 +216,7 @@ impl<M: Send + 'static> SelfRef<M> {
         Address::new(Arc::clone(&self.slot))
     }
 
-    /// Returns whether this is still the current incarnation. Work of an ended incarnation must have no effects.
+    /// Returns whether this run of the actor is still alive. Work started by a run that has ended must have no effects.
     pub fn is_current(&self) -> bool {
         self.slot.mailbox().is_some_and(|mailbox| mailbox.incarnation == self.mailbox.incarnation)
     }
@@ -270,12 +270,12 @@ impl<M: Send + 'static> SelfRef<M> {
         self.stop(reason);
     }
 
-    /// Sets a detail that the tree shows for this actor, such as its role, term or applied index.
+    /// Sets a detail that the supervision tree shows for this actor, such as its role, term or applied index.
     pub fn detail(&self, name: &'static str, value: impl fmt::Display) {
         self.slot.record.detail(name, value);
     }
 
-    /// Adds an event to the node's history.
+    /// Adds an event to the node's list of recent actor and peer events.
     pub fn record_event(&self, kind: EventKind, text: &str) {
         self.slot.record.record_event(kind, text);
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::time::Instant;
 
-/// The action to take when a restart budget is exhausted.
+/// What a supervisor does when a child actor has been restarted too often.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GiveUp {
     /// The supervisor fails with the child's exit reason, which escalates to its own supervisor.
@@ -27,7 +27,7 @@ pub struct RestartPolicy {
     pub period: Duration,
     /// The initial and maximum restart delay. The delay doubles with each restart within `period`.
     pub backoff: (Duration, Duration),
-    /// The action to take when `intensity` is exceeded.
+    /// The action to take when the actor fails more than `intensity` times within `period`.
     pub after_budget: GiveUp,
 }
 
@@ -70,7 +70,7 @@ impl fmt::Display for RestartPolicy {
     }
 }
 
-/// The response to one exit.
+/// A supervisor's response to the exit of a child actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestartDecision {
     /// Restart the child after this delay.
@@ -79,14 +79,14 @@ pub enum RestartDecision {
     GiveUp,
 }
 
-/// The exit times of one child within the policy's period. Holds at most `intensity + 1` entries.
+/// Counts the recent exits of one child actor, to decide whether it may be restarted again. Holds at most `intensity + 1` entries.
 #[derive(Clone, Debug)]
 pub struct RestartBudget {
     policy: RestartPolicy,
     exits: VecDeque<Instant>,
 }
 
-/// A restart budget as sent to watchers of the tree.
+/// An actor's restart limit and how much of it is used, as shown in the live status.
 #[derive(Debug, Hash, Serialize)]
 pub(super) struct BudgetRow {
     /// The number of restarts allowed within `seconds`.

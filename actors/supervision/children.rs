@@ -82,7 +82,7 @@ impl ChildSpec {
     }
 }
 
-/// The result of a background start.
+/// The result of starting a child actor in a background task.
 pub(super) struct StartResult {
     child: Arc<str>,
     attempt: u64,
@@ -92,7 +92,7 @@ pub(super) struct StartResult {
 enum ChildPhase {
     Starting(JoinHandle<()>),
     Running(ActorCell),
-    /// Asked to stop. Once it exits, it is removed or replaced by the given spec.
+    /// The child was asked to stop. Once it exits, it is removed, or replaced by the given specification.
     Stopping(ActorCell, Option<ChildSpec>),
 }
 
@@ -110,7 +110,7 @@ pub struct Children {
     notify: Arc<dyn Fn(StartResult) + Send + Sync>,
     children: BTreeMap<Arc<str>, Child>,
     attempts: u64,
-    /// Exits that arrived before the result of their start, oldest first.
+    /// Child actors that exited before the supervisor learned that they had started, oldest first.
     early_exits: VecDeque<(ActorCell, String)>,
 }
 
@@ -354,7 +354,7 @@ pub enum SupervisorMessage {
     /// Stops and removes a child. See [`Children::remove`].
     Remove {
         name: Arc<str>,
-        /// Shown in the tree and the server log.
+        /// The reason for the removal, shown in the supervision tree and the server log.
         reason: String,
     },
 }

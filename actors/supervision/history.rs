@@ -26,7 +26,7 @@ pub enum EventKind {
     PeerRestarted,
 }
 
-/// An entry in the history.
+/// An actor failure or restart, or a peer connection change, in the node's list of recent events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Event {
     /// The sequence number within this process, starting at 1.
@@ -39,7 +39,7 @@ pub struct Event {
     pub text: String,
 }
 
-/// The latest events of a node. Cheap to clone.
+/// The recent actor and peer events of a node. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct History(watch::Sender<VecDeque<Event>>);
 

@@ -20,7 +20,7 @@ pub(super) fn lock_unpoisoned<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The message counts of one incarnation.
+/// The mailbox message counts of one run of an actor.
 #[derive(Debug, Default)]
 pub(crate) struct MailboxCounters {
     /// Messages put into the mailbox.
@@ -37,7 +37,7 @@ impl MailboxCounters {
     }
 }
 
-/// The tree's record of one actor, across incarnations.
+/// The supervision tree's status record for one actor, which persists across restarts.
 pub struct ActorRecord {
     pub(super) name: Arc<str>,
     pub(super) parent: Option<Arc<str>>,
@@ -46,8 +46,8 @@ pub struct ActorRecord {
     status: Mutex<ActorStatus>,
 }
 
-/// An actor's status as sent to watchers of the tree. It omits elapsed times and the count of handled messages, so an idle actor's row does
-/// not change.
+/// An actor's status as shown in the live view of the supervision tree. It omits elapsed times and the count of handled messages, so an
+/// idle actor's row does not change.
 #[derive(Debug, Hash, Serialize)]
 pub struct ActorRow<'r> {
     parent: Option<&'r str>,
@@ -71,7 +71,7 @@ struct ActorStatus {
     counters: Arc<MailboxCounters>,
     handled_before: u64,
     details: BTreeMap<&'static str, String>,
-    /// The incarnation that requested its own restart.
+    /// The run of the actor that requested its own restart, if any.
     renewed: Option<Incarnation>,
 }
 
@@ -107,7 +107,7 @@ impl ActorRecord {
         lock_unpoisoned(&self.status).state
     }
 
-    /// Returns the number of messages handled by all incarnations.
+    /// Returns the number of messages that the actor has handled, including before restarts.
     pub fn handled(&self) -> u64 {
         let status = lock_unpoisoned(&self.status);
         status.handled_before + status.counters.handled.load(Ordering::Relaxed)
@@ -122,7 +122,7 @@ impl ActorRecord {
         lock_unpoisoned(&self.status).counters.depth()
     }
 
-    /// Sets a detail that the tree shows for the current incarnation.
+    /// Sets a detail that the supervision tree shows for this actor until it restarts.
     pub fn detail(&self, name: &'static str, value: impl fmt::Display) {
         let value = value.to_string();
         lock_unpoisoned(&self.status).details.insert(name, value);
@@ -137,7 +137,7 @@ impl ActorRecord {
         lock_unpoisoned(&self.status).budget = Some(budget.clone());
     }
 
-    /// Adds an event for this actor to the node's history.
+    /// Adds an event for this actor to the node's list of recent events.
     pub(super) fn record_event(&self, kind: EventKind, text: &str) {
         self.history.record(self.clock.now(), &self.name, kind, text);
     }
@@ -157,7 +157,7 @@ impl ActorRecord {
         lock_unpoisoned(&self.status).renewed = Some(incarnation);
     }
 
-    /// Returns whether the latest incarnation requested its own restart.
+    /// Returns whether the latest run of the actor requested its own restart.
     pub(crate) fn is_renewed(&self) -> bool {
         let status = lock_unpoisoned(&self.status);
         status.renewed == Some(status.incarnation)
@@ -204,7 +204,7 @@ impl ActorRecord {
         }
     }
 
-    /// Calls `show` with the actor's row, unless the actor has never started.
+    /// Calls `show` with the actor's current status, unless the actor has never started.
     pub(super) fn row(&self, now: Instant, show: impl FnOnce(&ActorRow<'_>)) {
         let status = lock_unpoisoned(&self.status);
         let Some(restarts) = status.incarnation.0.checked_sub(1) else { return };

@@ -34,7 +34,7 @@ enum WorkerMessage {
     Ask(oneshot::Sender<u64>),
 }
 
-/// Reports each incarnation's number, and panics or fails on request.
+/// A test actor that reports each of its starts, and panics or fails on request.
 struct Worker {
     incarnations: mpsc::UnboundedSender<(u64, Instant)>,
     /// The number of upcoming starts that will fail.

@@ -28,7 +28,7 @@ const SUGGESTIONS_MAX: usize = 5;
 
 type CrashSwitch = Box<dyn Fn() -> bool + Send + Sync>;
 
-/// The node that a tree belongs to.
+/// The node that a supervision tree belongs to.
 #[derive(Clone, Debug)]
 pub struct TreeIdentity {
     pub node: NodeId,
@@ -57,7 +57,7 @@ struct TreeEntries {
     registered: u64,
 }
 
-/// A registered actor: its record, its type-erased slot and its crash trigger.
+/// An actor in the supervision tree: its status record, its type-erased mailbox holder and a function that makes it panic.
 struct TreeEntry {
     record: Arc<ActorRecord>,
     slot: Option<Arc<dyn Any + Send + Sync>>,
@@ -80,7 +80,7 @@ pub enum CrashRefused {
     #[error("no actor is named `{name}`{}", format_suggestions(near))]
     Unknown {
         name: String,
-        /// Similar names.
+        /// The names of existing actors that are similar to the unknown one.
         near: Vec<String>,
     },
     #[error("{name} is {state}; only a running actor can be crashed")]
@@ -171,7 +171,7 @@ impl TreeHandle {
         &self.0.identity
     }
 
-    /// Returns the records in registration order.
+    /// Returns the status records of all actors in registration order.
     pub fn records(&self) -> Vec<Arc<ActorRecord>> {
         let entries = lock_unpoisoned(&self.0.entries);
         let mut ordered: Vec<&TreeEntry> = entries.by_name.values().collect();
@@ -183,14 +183,14 @@ impl TreeHandle {
         &self.0.history
     }
 
-    /// Calls `show` with the name and row of each actor that has ever started. `show` must not access the tree.
+    /// Calls `show` with the name and status of each actor that has ever started. `show` must not access the supervision tree.
     pub fn rows(&self, now: Instant, mut show: impl FnMut(&str, &ActorRow<'_>)) {
         for (name, entry) in &lock_unpoisoned(&self.0.entries).by_name {
             entry.record.row(now, |row| show(name, row));
         }
     }
 
-    /// Returns a snapshot of the tree.
+    /// Returns the current status of all actors, nested by supervisor.
     pub fn report(&self) -> TreeReport {
         let now = self.0.clock.now();
         let mut below: BTreeMap<Option<String>, Vec<ActorReport>> = BTreeMap::new();

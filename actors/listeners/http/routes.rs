@@ -23,15 +23,15 @@ use crate::listeners::http::common::body::drain;
 /// The access that a client needs to use a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequiredAccess {
-    /// No authentication.
+    /// The route needs no authentication.
     Public,
-    /// [`Self::Public`] if the node sets `open_metrics`, otherwise [`Self::Authenticated`].
+    /// The route is public if the node sets `open_metrics`. Otherwise it needs an authenticated client.
     Metrics,
     /// Any authenticated client.
     Authenticated,
-    /// This role. To change the cluster, a client also needs access to all tenants and streams.
+    /// The client needs the given role. To change the cluster, it also needs access to all tenants and streams.
     Role(Role),
-    /// An admin, who may be restricted. The handler authorizes each token or tenant that it touches.
+    /// The client must be an admin, possibly one restricted to some tenants. The handler authorizes each token or tenant that it touches.
     AnyAdmin,
 }
 
@@ -66,11 +66,11 @@ impl RequiredAccess {
 /// The kind of traffic on a route. It selects the CORS policy, the threads and the connection slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RouteClass {
-    /// Stores records. Runs on the ingest threads, and responses are not compressed.
+    /// Routes that store records. They run on the ingest threads, and responses are not compressed.
     Ingest,
-    /// Reads records. Changes nothing, whatever the method.
+    /// Routes that read records. They change nothing, whatever the method.
     Query,
-    /// Inspects or changes the node or its cluster. The only class that is served on reserved connection slots.
+    /// Routes that inspect or change the node or its cluster. Only these are served on the connections reserved for operators.
     Admin,
 }
 
@@ -288,7 +288,7 @@ impl<S: Clone + Send + Sync + 'static> RoutesBuilder<S> {
     }
 }
 
-/// A handler that calls a function. It passes the identity and the path parameters as request extensions.
+/// A route handler that calls a function. It passes the authenticated caller and the path parameters as request extensions.
 struct FnHandler {
     pattern: &'static str,
     function: Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>,

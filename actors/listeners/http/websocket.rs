@@ -23,7 +23,7 @@ use crate::listeners::http::auth::credentials::Credentials;
 
 /// The subprotocol that the node selects if the client offers it.
 const PROTOCOL: &str = "millpond";
-/// The headers that a client may encode as subprotocols.
+/// The HTTP headers that a client may send as WebSocket subprotocols, because browsers cannot set them directly.
 const SUBPROTOCOL_HEADERS: [&str; 3] = ["authorization", "x-scope-orgid", "x-loki-response-encoding-flags"];
 
 /// Decodes headers that are sent as subprotocols of the form `NAME.BASE64URL`.

@@ -60,9 +60,9 @@ pub struct ReplicaArguments {
     pub head_age_max: Duration,
     pub retention: Arc<RetentionPolicy>,
     pub compaction: compaction::CompactionPolicy,
-    /// The node's single compaction slot, shared by the shards that it leads.
+    /// The node's single permit to run a compaction, shared by the shards that it leads.
     pub compaction_slots: Arc<Semaphore>,
-    /// `None` for the metadata group.
+    /// The actor that writes this shard's segments. `None` for the metadata group.
     pub sealer: Option<Address<SealerMessage>>,
     pub snapshotter: Address<SnapshotterMessage>,
     pub fetcher: Address<FetcherMessage>,
@@ -72,12 +72,13 @@ pub struct ReplicaArguments {
     pub node_state: NodeState,
     pub env: Env,
     pub metrics: Arc<ShardMetrics>,
-    /// Notified of ingest, so that transfers slow down for it.
+    /// Notified of ingest, so that snapshot transfers are throttled while the node ingests.
     pub transfers: Transfers,
 }
 
 impl ReplicaArguments {
-    /// Returns the clock that shard time follows, in nanoseconds since the Unix epoch.
+    /// Returns the time that the leader stamps on Raft entries, in nanoseconds since the Unix epoch: the local clock, limited by those of
+    /// the peers.
     fn now(&self) -> i64 {
         self.node_state.time().clamped_now(self.env.clock.now())
     }
@@ -102,25 +103,25 @@ pub struct ReplicaState {
     locations: BTreeMap<ReplicaId, NodeId>,
     /// Replica locations learned from incoming messages. A node that was offline for long may have an outdated cluster state.
     learned_locations: BTreeMap<ReplicaId, NodeId>,
-    /// `None` until the snapshot is loaded.
+    /// The replicated state, or `None` until the snapshot is loaded.
     state_machine: Option<Box<StateMachine>>,
     /// The snapshot that `state_machine` was restored from, if any.
     restored_from: Option<RestoredSnapshot>,
-    /// `None` until the Raft log is loaded.
+    /// The Raft state machine, or `None` until the Raft log is loaded.
     core: Option<Core>,
     effects: Vec<Effect>,
     ticks: u64,
     tickets: u64,
     proposals: BTreeMap<u64, (AppendReply, Instant)>,
     reads: BTreeMap<u64, RpcReplyPort<Result<ShardView, ReadRefusal>>>,
-    /// Confirmed reads that wait until their index is applied.
+    /// Linearizable reads whose read index Raft has confirmed, waiting until that index is applied.
     reads_awaiting_apply: BTreeMap<Index, Vec<RpcReplyPort<Result<ShardView, ReadRefusal>>>>,
     lifecycle: Lifecycle,
-    /// One entry for each pending seal of `lifecycle`, in the same order.
+    /// The data of each seal that is applied but not yet durable, oldest first.
     seals: VecDeque<segments::SealData>,
     /// Set while the replica needs a snapshot because the leader has trimmed the entries that it lacks.
     snapshot_fetch: Option<snapshot_fetch::SnapshotFetch>,
-    /// Held while a seal of this leader compacts segments.
+    /// The node's single compaction permit, held while this leader compacts segments.
     compaction_slot: Option<OwnedSemaphorePermit>,
     started: Instant,
     /// The payload bytes of each WAL write that is not yet durable, by write number.
@@ -386,9 +387,9 @@ impl ReplicaState {
         for _ in 0..limits::TICKS_AT_ONCE {
             self.advance(Event::Tick)?;
         }
-        // Changes from entries and elections are published immediately. The rest, such as which followers respond, may be a second old.
-        // During a move, publish and reconcile on every tick, because the planner waits for the new replica to catch up. Otherwise only
-        // learners can change, which is not urgent.
+        // Changes from entries and elections are published immediately. The rest of the status, such as which followers respond, may be a
+        // second old. During a replica move, publish and reconcile the Raft membership on every tick, because the move waits for the new
+        // replica to catch up. Otherwise only learners can change, which is not urgent.
         self.ticks += 1;
         let moves = self.arguments.node_state.cluster().borrow().moves().contains_key(&self.arguments.group.shard);
         if moves || self.ticks.is_multiple_of(limits::PUBLISH_TICKS) {

@@ -26,7 +26,7 @@ use crate::shards::snapshotter::SnapshotterMessage;
 use crate::state_machine::{SealWork, StateMachine, StateMachineError, WrittenSegments};
 use crate::supervision::ActorError;
 
-/// The input and output of a seal that is applied but not yet durable.
+/// The input and output of a seal whose Raft entry is applied but whose segment and snapshot are not yet durable.
 pub(super) struct SealData {
     work: Arc<SealWork>,
     written: Option<WrittenSegments>,
@@ -40,7 +40,7 @@ impl SealData {
     }
 }
 
-/// The parts of the actor's state that the lifecycle reads.
+/// The parts of the replica actor's state on which seal, compaction and retention decisions are based.
 struct ReplicaContext<'a> {
     arguments: &'a ReplicaArguments,
     state_machine: Option<&'a StateMachine>,
@@ -101,7 +101,8 @@ impl LifecycleContext for ReplicaContext<'_> {
 }
 
 impl ReplicaState {
-    /// Steps the lifecycle and carries out its effects. An effect may step it again, directly or through Raft.
+    /// Passes an event to the seal, compaction and retention logic and carries out its effects. An effect may call this again, directly or
+    /// through Raft.
     pub(super) fn step_lifecycle(&mut self, event: Event) -> Result<(), ActorError> {
         let context = ReplicaContext {
             arguments: &self.arguments,
@@ -186,7 +187,7 @@ impl ReplicaState {
         self.advance(RaftEvent::Propose { ticket, payload })
     }
 
-    /// Sends the oldest seal to the worker for `stage`. Returns false if that worker is not running.
+    /// Sends the oldest pending seal to the actor that performs `stage`. Returns false if that actor is not running.
     fn dispatch_seal(&mut self, stage: SealStage) -> bool {
         let leader = self.leader().filter(|leader| *leader != self.arguments.env.node);
         let (Some(seal), Some(state_machine), Some(core)) = (self.seals.front(), &mut self.state_machine, &self.core)

@@ -21,7 +21,7 @@ pub(super) struct SnapshotFetch {
     leader: ReplicaId,
     /// The snapshot must cover at least this entry.
     position: Position,
-    /// True once the request was sent to the fetcher.
+    /// True once the download of the snapshot has been requested.
     started: bool,
 }
 
@@ -33,7 +33,7 @@ impl ReplicaState {
         self.start_snapshot_fetch();
     }
 
-    /// Starts a waiting transfer, unless a worker is writing to the directory.
+    /// Starts a pending snapshot download, unless a worker is writing to the replica's directory.
     pub(super) fn start_snapshot_fetch(&mut self) {
         if self.lifecycle.is_worker_busy() {
             return;
@@ -42,7 +42,7 @@ impl ReplicaState {
         copying.started = true;
         let SnapshotFetch { leader, position, .. } = *copying;
         let myself = self.myself.clone();
-        // If this incarnation has stopped, the next one is offered a snapshot again.
+        // If this actor has stopped, its next run is offered a snapshot again.
         let reply = FetchReply::new(move |outcome| drop(myself.cast(ReplicaMessage::SnapshotFetched(outcome))));
         let ask = FetcherMessage::Fetch { at_least: position.index, sources: self.sources(leader), reply };
         // If the fetcher is not running, the reply is dropped and reports an error.
@@ -55,7 +55,7 @@ impl ReplicaState {
         self.node_of(leader).into_iter().chain(others).collect()
     }
 
-    /// Handles the end of a transfer.
+    /// Handles the result of a snapshot download.
     pub(super) fn snapshot_fetched(&mut self, outcome: Result<InstalledSnapshot, String>) -> Result<(), ActorError> {
         let Some(copying) = self.snapshot_fetch.filter(|copying| copying.started) else { return Ok(()) };
         let needed = |position| self.core.as_ref().is_some_and(|core| core.install_hard_state(position).is_some());

@@ -16,12 +16,12 @@ use crate::links::{CallError, Fault, Method, RpcResponder};
 use crate::messages::ReplicaMessage;
 use crate::supervision::SelfRef;
 
-/// The unverified blocks of a segment.
+/// The blocks of a segment that a follower fetched from the leader and has not verified yet.
 #[derive(Debug)]
 pub struct FetchedBlocks {
-    /// In the order of the leader's file.
+    /// The encoded blocks, in the order of the leader's file.
     pub blocks: Vec<Bytes>,
-    /// The blocks' share of `limits::FETCHED_BYTES_MAX`.
+    /// Counts these blocks against the node's memory limit for fetched segments, `limits::FETCHED_BYTES_MAX`.
     pub memory_permit: OwnedSemaphorePermit,
 }
 
@@ -44,7 +44,7 @@ pub fn serve(context: &NodeContext, body: &[u8], answer: RpcResponder) {
     });
 }
 
-/// Fetches a segment for one incarnation of a replica. Returns `None` if the leader is slow, unreachable or refuses.
+/// Fetches the blocks of a newly written segment from the leader. Returns `None` if the leader is slow, unreachable or refuses.
 pub async fn fetch(
     context: &NodeContext,
     leader: NodeId,

@@ -35,7 +35,7 @@ pub enum FetcherMessage {
         sources: Vec<NodeId>,
         reply: FetchReply,
     },
-    /// One of the node's transfer slots was acquired.
+    /// The node's limit on concurrent transfers now allows this one to start.
     SlotAcquired(OwnedSemaphorePermit),
     /// An I/O operation of a transfer ended.
     IoEnded {
@@ -51,7 +51,7 @@ pub enum FetcherMessage {
     },
 }
 
-/// The reply handle for a transfer. If it is dropped unused, it reports an error.
+/// The reply handle for a snapshot download. If it is dropped unused, it reports an error.
 pub struct FetchReply(Option<FetchCallback>);
 
 type FetchCallback = Box<dyn FnOnce(Result<InstalledSnapshot, String>) + Send>;
@@ -93,7 +93,7 @@ pub struct FetcherArguments {
     pub shard: ShardId,
     /// The lock on the group's directory, held while files get their final names.
     pub dir: GroupDir,
-    /// The lock on the partial downloads. Only this group's fetcher uses it, across all its incarnations.
+    /// The lock on the partially downloaded files. Only this group's fetcher uses it, and it survives restarts of that actor.
     pub parts: GroupDir,
     pub context: NodeContext,
 }
@@ -102,7 +102,7 @@ pub struct FetcherArguments {
 pub struct FetcherState {
     myself: SelfRef<FetcherMessage>,
     arguments: FetcherArguments,
-    /// The sequence number of this incarnation's latest transfer.
+    /// The sequence number of the latest transfer since this actor started.
     number: u64,
     running: Option<RunningFetch>,
     waiting: Option<FetchRequest>,
@@ -120,17 +120,17 @@ struct RunningFetch {
     request: FetchRequest,
     fetch: SnapshotTransfer,
     progress_report: TransferProgress,
-    /// The transfer slot. The transfer does not start until it has one.
+    /// The permit under the node's limit on concurrent transfers. The transfer does not start until it has one.
     slot: Option<OwnedSemaphorePermit>,
 }
 
-/// Returns the child spec of a group's fetcher.
+/// Returns the specification of the supervised actor that downloads a Raft group's snapshots.
 pub fn fetcher_spec(context: &NodeContext, shard: ShardId, dir: &GroupDir) -> ChildSpec {
     let arguments = FetcherArguments { shard, dir: dir.clone(), parts: GroupDir::default(), context: context.clone() };
     ChildSpec::new(&fetcher_address(context, shard), context.env.knobs.isolated, move || (Fetcher, arguments.clone()))
 }
 
-/// Returns the address of a group's fetcher.
+/// Returns the address of the actor that downloads a Raft group's snapshots.
 pub fn fetcher_address(context: &NodeContext, shard: ShardId) -> Address<FetcherMessage> {
     context.tree.register(&format!("{shard}/fetcher"), Some(&shard.to_string()))
 }
@@ -203,7 +203,7 @@ impl FetcherState {
         let (slots, myself) = (self.arguments.context.transfers.slots(), self.myself.clone());
         tokio::spawn(async move {
             let slot = slots.acquire_owned().await.expect("the semaphore is never closed");
-            // If this incarnation has stopped, dropping the message releases the slot.
+            // If this actor has stopped, dropping the message releases the permit.
             let _ = myself.cast(FetcherMessage::SlotAcquired(slot));
         });
     }
@@ -283,7 +283,7 @@ impl FetcherState {
                 SnapshotManifest::decode(&bytes).map_err(|error| FetchFailure::Unusable(error.to_string()))
             };
             let outcome = call.await.map_err(failure).and_then(read);
-            // The response is not needed if this incarnation has stopped.
+            // The response is not needed if this run of the actor has ended.
             let _ = myself.cast(FetcherMessage::IoEnded { number, event: Event::Manifest { ticket, outcome } });
         });
     }
@@ -295,7 +295,7 @@ impl FetcherState {
             tokio::time::sleep(wait).await;
             let call = links.call(source, Method::Chunk, request.encode(), limits::TRANSFER_CHUNK_DEADLINE);
             let outcome = call.await.map_err(failure);
-            // The response is not needed if this incarnation has stopped.
+            // The response is not needed if this run of the actor has ended.
             let _ = myself.cast(FetcherMessage::IoEnded { number, event: Event::Chunk { ticket, outcome } });
         });
     }

@@ -17,10 +17,11 @@ use crate::env::Pool;
 use crate::links::{Fault, FaultCode, RpcResponder};
 use crate::shards::metrics::TransferMetrics;
 
-/// The number of attempts to lease the newest snapshot, which a newer one may replace at any time.
+/// The number of attempts to protect the newest snapshot's files from deletion with a lease. A newer snapshot may replace it at any time.
 const LEASE_ATTEMPTS_MAX: u32 = 3;
 
-/// Responds with the manifest of a group's newest snapshot, and leases its files to the caller if requested.
+/// Responds with the manifest of a group's newest snapshot. If requested, grants the caller a lease that keeps its files from being
+/// deleted.
 pub fn manifest(context: &NodeContext, from: NodeId, body: Bytes, answer: RpcResponder) {
     let here = context.clone();
     run(context, answer, move || read_manifest(&here, from, &body));
@@ -78,7 +79,7 @@ fn unleased_manifest(context: &NodeContext, shard: ShardId) -> Result<SnapshotMa
     Ok(SnapshotManifest { lease: 0, position: newest.position, bytes, hash, segments: newest.segments })
 }
 
-/// Returns the manifest of a group's newest snapshot and leases its files to a node. Blocking.
+/// Returns the manifest of a group's newest snapshot, and grants a node a lease that keeps its files from being deleted. Blocking.
 pub fn newest(
     context: &NodeContext,
     from: NodeId,

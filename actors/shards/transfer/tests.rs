@@ -178,7 +178,7 @@ pub(crate) fn write_snapshot(disk: &LossyDisk, index: u64, segments: &[usize]) -
     write_snapshot_with_digest(disk, index, segments, 1)
 }
 
-/// Like `store`, but gives every segment this digest.
+/// Like `write_snapshot`, but gives every segment this digest.
 pub(crate) fn write_snapshot_with_digest(
     disk: &LossyDisk,
     index: u64,

@@ -79,7 +79,7 @@ fn new_token(request: TokenRequest, now: i64) -> Result<Token, RequestError> {
     })
 }
 
-/// Proposes a command if the identity is authorized for it.
+/// Proposes a command to the metadata group if the caller is authorized for it.
 async fn propose_as(
     context: &NodeContext,
     principal: &Principal,

@@ -95,7 +95,7 @@ struct ShardRow {
     lost: Vec<NodeId>,
 }
 
-/// The cluster state that one watcher has already received.
+/// The cluster state that one client of `/api/v1/live` has already received, used to send only changes.
 #[derive(Debug, Default)]
 struct ClusterFeed {
     version: u64,
@@ -107,7 +107,7 @@ impl ClusterFeed {
     /// Returns the changes since the last call, or `None` if there are none.
     async fn next(&mut self, context: &NodeContext, gzip: bool) -> Option<LiveUpdate> {
         let mut report = nodes::cluster_report(context).await;
-        // The skew estimate varies with heartbeat latency. Round it, so that this jitter does not cause updates.
+        // The clock skew estimate varies with heartbeat latency. Round it, so that this jitter does not cause updates.
         report.nodes.iter_mut().for_each(|node| node.clock_ahead_ms -= node.clock_ahead_ms % 100);
         let cluster = context.state.cluster().borrow().clone();
         self.version += 1;
@@ -129,7 +129,7 @@ impl ClusterFeed {
     }
 }
 
-/// A source of updates.
+/// A source of live status updates: the cluster as a whole, or one node.
 #[derive(Debug)]
 enum Feed {
     Cluster(Box<ClusterFeed>),
@@ -165,13 +165,13 @@ impl Feed {
     }
 }
 
-/// The feeds of one WebSocket.
+/// Merges the live status updates of the cluster and all its nodes for one WebSocket client.
 struct Watcher {
     live: Arc<LiveUpdates>,
     gzip: bool,
-    /// The nodes that have a feed.
+    /// The nodes that are being polled for updates.
     followed: BTreeSet<NodeId>,
-    /// The nodes that should have a feed.
+    /// The current cluster members, which should be polled for updates.
     members: BTreeSet<NodeId>,
     feeds: FuturesUnordered<BoxFuture<'static, (Feed, Option<LiveUpdate>)>>,
 }

@@ -34,7 +34,7 @@ use crate::supervision::{CrashRefused, TreeHandle};
 /// Fetches the supervision tree of another node.
 type FetchTree = Box<dyn Fn(NodeId) -> BoxFuture<'static, Result<TreeReport, String>> + Send + Sync>;
 
-/// The data sources of these routes.
+/// The data sources of the monitoring routes.
 struct OpsState {
     tree: TreeHandle,
     /// Returns each node of the cluster with its URL.
@@ -44,7 +44,7 @@ struct OpsState {
     config: Arc<Config>,
     build: Arc<Build>,
     space: Box<dyn Fn() -> SpaceReport + Send + Sync>,
-    /// Returns the reason as an error if the node is not serving its shards.
+    /// Checks readiness. Returns the reason as an error if the node is not serving its shards.
     ready: Box<dyn Fn() -> Result<(), String> + Send + Sync>,
     backup: Box<dyn Fn() -> BackupReport + Send + Sync>,
 }

@@ -23,7 +23,7 @@ type Check = dyn Fn() -> Result<(), AccessError> + Send + Sync;
 pub(crate) struct Credentials(Option<Arc<CredentialsState<Check>>>);
 
 struct CredentialsState<C: ?Sized> {
-    /// The first failure. It is permanent, even if the token becomes valid again.
+    /// The first failed check of the token. It is permanent, even if the token becomes valid again.
     failure: OnceLock<AccessError>,
     check: C,
 }
@@ -34,7 +34,7 @@ impl Credentials {
         Self(Some(Arc::new(CredentialsState { failure: OnceLock::new(), check })))
     }
 
-    /// Returns the error if a check has failed.
+    /// Returns the error if a check of the token has failed.
     pub(crate) fn failure(&self) -> Option<&AccessError> {
         self.0.as_ref()?.failure.get()
     }
@@ -63,7 +63,7 @@ impl Credentials {
 
     /// Wraps a request body so that it fails when the token is no longer valid.
     pub(crate) fn limit_request(&self, body: Body) -> Body {
-        // The rest is drained so that a client that is still sending can read the response.
+        // The rest of the body is read and discarded, so that a client that is still sending can read the response.
         self.limit(body, drain)
     }
 
@@ -80,7 +80,7 @@ impl Credentials {
     }
 }
 
-/// A body that checks the token before each frame, and periodically while it is idle.
+/// An HTTP body that rechecks the caller's token before each frame, and periodically while it is idle.
 struct CheckedBody {
     body: Body,
     credentials: Credentials,

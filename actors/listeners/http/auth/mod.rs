@@ -1,4 +1,4 @@
-//! Authentication and authorization. Turns the credentials of a request into an [`Principal`] before it is dispatched.
+//! Authentication and authorization. Turns the credentials of a request into a [`Principal`] before it is dispatched.
 //!
 //! A client sends a token as `Authorization: Bearer TOKEN` or as the Basic authentication password, or presents a TLS client certificate.
 //! The response to a failed login is delayed. If authentication is off, every client is an admin.
@@ -56,7 +56,7 @@ pub struct Authenticator {
     clock: Arc<dyn Clock>,
     admin_key: Option<TokenHash>,
     anonymous: Arc<Principal>,
-    /// Limits the number of failed logins that are being delayed.
+    /// Limits how many responses to failed logins are being delayed at once.
     delayed_logins: Semaphore,
 }
 
@@ -131,7 +131,7 @@ impl Authenticator {
         if error.class() == ErrorClass::Retry { self.metrics.login_deferred() } else { self.metrics.login_failed() }
     }
 
-    /// Returns the identity of a connection that may send records without a token.
+    /// Returns the caller of a connection that may send records without a token.
     pub(super) fn sender(&self, connection: &ConnectionInfo) -> Option<Principal> {
         if self.is_enabled {
             self.identify_certificate(connection).filter(|principal| principal.has_role(Role::Write))
@@ -185,7 +185,7 @@ impl Authenticator {
         self.node_state.freshness().identify(hash, self.clock.now())
     }
 
-    /// Returns the identity of a client certificate that the cluster file lists, or that the cluster's CA issued for a role.
+    /// Returns the caller that a client certificate identifies, if the cluster file lists it or the cluster's CA issued it for a role.
     fn identify_certificate(&self, connection: &ConnectionInfo) -> Option<Principal> {
         if let Some(known) = self.certificates.iter().find(|known| connection.names.contains(&known.name)) {
             return Some(known.principal());
@@ -211,11 +211,12 @@ pub(super) struct NeedsToken(pub(super) bool);
 /// log.
 fn authorize(principal: &Principal, parts: &request::Parts, access: RequiredAccess) -> Result<(), AccessError> {
     access.operation(&parts.method).map_or(Ok(()), |operation| principal.authorize(operation))?;
-    // A name in such a path would be written to the server log and to the metadata group's Raft log.
+    // A name in the path of a request that changes the cluster is written to the server log and the metadata group's Raft log, so the path
+    // must not contain a token.
     if access.changes(&parts.method) && decode_segment(parts.uri.path()).is_ok_and(|path| contains_token(&path)) {
         return Err(AccessError::TokenInPath);
     }
-    // The handler reports a malformed or missing header if it needs one.
+    // If the tenant header is malformed or missing, the route's handler reports that when it needs the tenant.
     let Ok(named) = tenant_header(&parts.headers) else { return Ok(()) };
     let tenants = match access {
         RequiredAccess::Role(Role::Write) => principal.write_tenant(named).map(drop),
@@ -239,7 +240,7 @@ pub(super) fn adjust_challenge(request_headers: &HeaderMap, response_headers: &m
     }
 }
 
-/// Returns the authenticated identity of a request, or `MissingCredentials` if the route table did not dispatch it.
+/// Returns the authenticated caller of a request, or `MissingCredentials` if the route table did not dispatch it.
 pub(super) fn caller_identity(request: &Request) -> Result<Arc<Principal>, AccessError> {
     request.extensions().get::<Arc<Principal>>().cloned().ok_or(AccessError::MissingCredentials)
 }

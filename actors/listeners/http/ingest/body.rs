@@ -13,7 +13,8 @@ use crate::ingest::REQUEST_MEMORY_FULL;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::body::drain;
 
-/// Reads the body of a probe. Returns no bytes if it is large or slow, as an index template may be.
+/// Reads the body of a request that stores nothing, such as a health or version check. Returns no bytes if it is large or slow, as an
+/// Elasticsearch index template may be.
 pub(super) async fn read_probe_body(mut body: Body) -> Bytes {
     let read = timeout(limits::HEADER_TIMEOUT, Limited::new(&mut body, limits::PROBE_BYTES_MAX).collect()).await;
     drain(body);

@@ -24,12 +24,12 @@ use crate::listeners::http::routes::Handler;
 use crate::listeners::ingest_handler::{IngestHandler, IngestResultRef, stored_result};
 use crate::listeners::relay::Relay;
 
-/// Describes the body of a request from its URL and headers.
+/// A function that determines the tenant, format and encoding of a request's body from its URL and headers.
 pub(super) type ReadHead = fn(&Parts, &Principal) -> Result<SubmissionContent, RequestError>;
-/// Builds the protocol's response to a result.
+/// A function that builds a protocol's HTTP response from an ingest result.
 pub(super) type FormatResponse = fn(&Parts, IngestResultRef<'_>) -> Response;
 
-/// The way in which an endpoint handles a request.
+/// How an ingest endpoint handles the body of a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Mode {
     /// Reads the whole body and stores it as one request.
@@ -71,7 +71,7 @@ impl IngestEndpoint {
                 }) => {
                     let (relay, mut body) =
                         (Relay::new(IngestHandler::clone(&self.ingest), Framing::Journal, &tenant, preset), body);
-                    // Boxed to keep the future of every other push small. The relay updates the metrics.
+                    // Boxed to keep the future of every other ingest request small. The upload records its own metrics.
                     let result = Box::pin(journald::upload(&relay, retries, &mut body)).await;
                     drain(body);
                     return self.respond(&parts, result.as_ref());

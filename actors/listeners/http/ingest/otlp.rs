@@ -40,7 +40,7 @@ struct PartialSuccess {
     error_message: String,
 }
 
-/// `google.rpc.RpcStatus`.
+/// The `google.rpc.Status` message, which describes a gRPC error.
 #[derive(Message)]
 struct RpcStatus {
     #[prost(int32, tag = "1")]
@@ -69,8 +69,8 @@ struct RetryInfo {
 
 impl ExportResponse {
     fn of(stored: &IngestResult) -> Self {
-        // A count of zero would be read as only a warning. The number of records that an earlier attempt rejected is unknown, so it counts
-        // as one.
+        // Exporters treat zero rejected records as only a warning. The number of records that an earlier attempt rejected is unknown, so it
+        // counts as one.
         let rejected_log_records = (stored.refusals.total()
             + stored.over_stream_limit.records
             + usize::from(stored.over_stream_limit.on_earlier_attempt)) as u64;

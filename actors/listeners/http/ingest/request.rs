@@ -12,14 +12,14 @@ use crate::listeners::http::common::headers::{header_text, tenant_header};
 use crate::listeners::http::common::params::RequestParams;
 use crate::listeners::port::PortSettings;
 
-/// Lists the fields to turn into labels, for clients that cannot add URL parameters.
+/// The header that lists the fields to turn into labels, for clients that cannot add URL parameters.
 const LABELS_HEADER: &str = "x-millpond-labels";
 const KEY_HEADER: &str = "idempotency-key";
 /// The header and the parameter that can turn off deduplication of identical bodies.
 const DEDUP_HEADER: &str = "x-millpond-dedup";
 const DEDUP_PARAMETER: &str = "dedup";
 
-/// Describes a body whose format is determined by its `Content-Type`.
+/// Returns the tenant, format and options of an ingest request whose format is determined by its `Content-Type`.
 pub(super) fn content_from_type(
     parts: &request::Parts,
     principal: &Principal,
@@ -37,7 +37,7 @@ pub(super) fn content_from_type(
     )
 }
 
-/// Describes a body of a known format. `encoding` is the name of the header that gives its compression.
+/// Returns the tenant and options of an ingest request of a known format. `encoding` is the name of the header that gives its compression.
 fn content_with_encoding(
     parts: &request::Parts,
     principal: &Principal,
@@ -61,7 +61,7 @@ fn content_with_encoding(
     })
 }
 
-/// Describes a body of records from a backup. It must have an idempotency key of 32 hexadecimal digits.
+/// Reads the headers of a request that restores records from a backup. It must have an idempotency key of 32 hexadecimal digits.
 pub(super) fn restore_content(headers: &HeaderMap) -> Result<SubmissionContent, RequestError> {
     let key = header_text(headers, KEY_HEADER)?.filter(|key| key.len() == 32);
     let key = key.and_then(|key| u128::from_str_radix(key, 16).ok());
@@ -113,7 +113,7 @@ pub(super) fn preset(parts: &request::Parts, parameters: &[&'static str]) -> Res
     Ok(DecodeOptions { defaults, labels, ..DecodeOptions::default() })
 }
 
-/// Describes a body of a known format, with partial success allowed.
+/// Returns the tenant and options of an ingest request of a known format. Its valid records are stored even if others are rejected.
 pub(super) fn content(
     parts: &request::Parts,
     identity: &Principal,

@@ -77,7 +77,7 @@ fn stored(parts: &Parts, ingest_result: &IngestResult) -> Response {
     let mut body = status_body(Code::Success, "Success");
     let in_address = RequestParams::from_query(parts.uri.query()).is_ok_and(|params| params.get("channel").is_some());
     if in_address || parts.headers.contains_key("x-splunk-request-channel") {
-        // Random instead of sequential, because a channel may send to several nodes. Some clients store it in 31 bits.
+        // The ack id is random instead of sequential, because a Splunk channel may send to several nodes. Some clients store it in 31 bits.
         body["ackId"] = (RandomState::new().hash_one(()) >> 33).into();
     }
     answer_json(StatusCode::OK, &body)

@@ -24,10 +24,10 @@ use crate::listeners::http::common::params::{RequestParams, decode_segment};
 use crate::query::metrics::QueryMetrics;
 use crate::query::{QueryAdmission, QueryRequest, QueryScope};
 
-/// Selects the encoding of structured metadata in the response.
+/// The request header that selects how structured metadata is encoded in the response.
 const FLAGS_HEADER: &str = "x-loki-response-encoding-flags";
 const CATEGORIZE: &str = "categorize-labels";
-/// The query kinds in metrics.
+/// The values of the `kind` metric label for range and instant queries.
 pub(super) const RANGE: &str = "range";
 pub(super) const INSTANT: &str = "instant";
 /// The default time range of a query.
@@ -86,7 +86,8 @@ pub(super) fn scope(admission: &QueryAdmission, request: &Request) -> Result<Que
     })
 }
 
-/// Checks a request that mentions the tenant label. During an upgrade, shards do not add the label, so the result would be wrong.
+/// Fails if a multi-tenant query mentions the `__tenant_id__` label during an upgrade. Shards do not add the label yet, so the result would
+/// be wrong.
 pub(super) fn require_tenant_label(scope: &QueryScope) -> Result<(), RequestError> {
     if scope.has_several_tenants() && !scope.tenant_label {
         let why = format!("the label `{TENANT_LABEL}` is available after `millpond upgrade finish`");
@@ -146,7 +147,7 @@ pub(super) async fn run_query(
         let asked = QueryContext::from_request(admission, request).await?;
         let query = plan(&asked)?;
         let partial = asked.params.flag("partial")?;
-        // The other response formats have no field for an explanation.
+        // Only the responses to range and instant queries have a field for the `explain` output.
         let explain = matches!(kind, RANGE | INSTANT) && asked.params.flag("explain")?;
         if explain && asked.scope.is_restricted() {
             return Err(AccessError::LimitedToSomeStreams { name: asked.scope.principal.to_string() }.into());

@@ -27,7 +27,7 @@ pub(super) fn body(reply: QueryReply) -> Body {
 /// The unsent part of a result.
 struct PendingResult {
     first: Option<Bytes>,
-    /// `None` once the client has timed out.
+    /// The rest of the query result, or `None` once the client has timed out.
     rest: Option<RemainingReply>,
     /// The time at which the client last read a chunk.
     last_read: Instant,

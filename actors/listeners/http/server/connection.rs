@@ -90,8 +90,8 @@ impl ClientSocket {
 
     /// Serves the connection until it ends or is evicted, or until the listener closes and the current request is complete.
     ///
-    /// The slot stays taken while the socket is open, including by a WebSocket. After its first request that is not an ingest request, the
-    /// connection moves to the `others` runtime.
+    /// The connection counts against the connection limit while the socket is open, including as a WebSocket. After its first request that
+    /// is not an ingest request, it moves to the `others` runtime.
     pub(super) async fn serve(
         self: Arc<Self>,
         read_half: OwnedReadHalf,
@@ -213,19 +213,19 @@ where
     }
 }
 
-/// The shutdown signal, the runtime and the accept slot of a connection.
+/// The shutdown signal, the runtime for non-ingest requests, and the permit that counts a connection as accepted.
 struct ConnectionContext {
     closing: watch::Receiver<bool>,
     others: Handle,
     accepted: Slot,
 }
 
-/// The slots that a connection holds.
+/// The two permits by which a connection counts against the connection limits.
 #[derive(Debug)]
 pub(super) struct HeldSlots {
-    /// Counts it as accepted, until hyper has finished with it.
+    /// Counts the connection as accepted, until hyper has finished with it.
     pub(super) accepted: Slot,
-    /// Counts it as served, while the socket is open.
+    /// Counts the connection as being served, while its socket is open.
     pub(super) slot: Slot,
 }
 

@@ -24,7 +24,7 @@ use crate::tls::Tls;
 
 #[derive(Debug)]
 pub enum HttpMessage {
-    /// A new connection, with its accept slot and the settings of its port.
+    /// A new connection, with the permit that counts it as accepted and the settings of its port.
     Accepted(TcpStream, Slot, PortSettings),
 }
 
@@ -61,7 +61,7 @@ pub struct HttpState {
     slots: ConnectionSlots,
     closing: watch::Receiver<bool>,
     accepting: JoinHandle<()>,
-    /// The time of the last warning that all slots are taken.
+    /// The time of the last warning that the connection limit is reached.
     last_warning: Option<Instant>,
 }
 
@@ -121,7 +121,7 @@ impl Actor for HttpListener {
 }
 
 impl HttpState {
-    /// Logs a rate-limited warning that all slots are taken.
+    /// Logs a rate-limited warning that the connection limit is reached.
     fn warn_slots_exhausted(&mut self) {
         if self.last_warning.is_none_or(|last| last.elapsed() >= limits::SLOTS_FULL_LOG_EVERY) {
             tracing::warn!(

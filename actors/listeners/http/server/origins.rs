@@ -26,7 +26,7 @@ const JSON: &str = "application/json";
 /// The response headers that a cross-origin page may read.
 const EXPOSED: HeaderValue = HeaderValue::from_static("retry-after, x-millpond-shards");
 
-/// The origins that may use one class of routes.
+/// The CORS and CSRF policy for one class of routes: which web origins may use them.
 #[derive(Debug)]
 pub(super) struct OriginPolicy {
     class: RouteClass,
@@ -38,11 +38,11 @@ pub(super) struct OriginPolicy {
 enum RequestSource {
     /// A client that sends no `Origin`.
     NonBrowser,
-    /// A page that this node served.
+    /// A web page that this node served.
     SameOrigin,
     /// A page from `allowed_origins`.
     Allowed,
-    /// Any other page.
+    /// A web page from an origin that is neither this node nor in `allowed_origins`.
     Foreign,
 }
 

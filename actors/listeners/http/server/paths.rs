@@ -29,7 +29,7 @@ pub(super) fn canonical<'p>(routes: &Routes, method: &Method, path: &'p str) -> 
     (if is_alias { trimmed } else { path }, None)
 }
 
-/// Rewrites a request to its canonical path. A key moves from the path to Datadog's header, unless that header is present.
+/// Rewrites a request to its canonical path. A Datadog API key moves from the path to Datadog's header, unless that header is present.
 pub(super) fn rewrite(routes: &Routes, head: &mut Parts) {
     let (path, key) = canonical(routes, &head.method, head.uri.path());
     if path == head.uri.path() {

@@ -38,12 +38,12 @@ const UNKNOWN_PATH: &str = "unknown path: send records to /loki/api/v1/push, /v1
 
 const NO_FREE_SLOT: &str = "this node has reached `limits.connections_max`: retry later or use another node";
 
-/// Serves a route table. Cheap to clone.
+/// Authenticates, routes and audits HTTP requests. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct HttpService {
     shared: Arc<ServiceState>,
     port: PortSettings,
-    /// True for a connection on a reserved slot, which may use only admin routes.
+    /// True for a connection accepted into the capacity reserved for operators. It may use only admin routes.
     is_reserved: bool,
 }
 
@@ -87,7 +87,7 @@ impl HttpService {
         Self { port, ..self.clone() }
     }
 
-    /// Returns the service for a connection on a reserved slot.
+    /// Returns the service for a connection accepted into the capacity reserved for operators. It serves only admin routes.
     pub(super) fn for_reserved_slot(&self) -> Self {
         Self { is_reserved: true, ..self.clone() }
     }
@@ -160,7 +160,7 @@ impl HttpService {
         if let Some(error) = credentials.failure() {
             return self.deny(route, &parts, connection, &name, error);
         }
-        // The batches of a restore are changes too. The audit log aggregates equal outcomes, so they produce few records.
+        // The record batches of a restore count as changes too. The audit log merges identical events, so they produce few audit records.
         if changes || response.status() == StatusCode::FORBIDDEN {
             audit.completed(self.audit_request(&parts, connection, &name), &response);
         }

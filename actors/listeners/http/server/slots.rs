@@ -14,21 +14,21 @@ use tokio::time::timeout;
 
 use super::socket::{ClientSocket, Slot};
 
-/// The connection slots of a node. Clones share them.
+/// Enforces a node's connection limit, with one slot per connection and some slots reserved for operators. Clones share the slots.
 #[derive(Clone, Debug)]
 pub struct ConnectionSlots {
     normal: Arc<Semaphore>,
     reserved: Arc<Semaphore>,
     reserved_max: usize,
-    /// Counts accepted connections, whether or not they have a slot yet.
+    /// Counts accepted connections, including those that still wait for a slot in which to be served.
     accepted: Arc<Semaphore>,
     accepted_max: u32,
-    /// The connections that hold or wait for a reserved slot and have not been evicted, oldest first.
+    /// The connections that hold or wait for one of the slots reserved for operators and have not been evicted, oldest first.
     claimants: VecDeque<Weak<ClientSocket>>,
 }
 
 impl ConnectionSlots {
-    /// Creates `max_slots` slots in total, and lets up to `waiting` more connections wait for one.
+    /// Allows `max_slots` connections in total, and lets up to `waiting` more wait for a free slot.
     pub fn new(max_slots: usize, waiting: usize) -> Self {
         let reserved = (max_slots / limits::OPERATORS_SHARE).min(limits::OPERATORS_MAX);
         let accepted = max_slots + waiting;
@@ -54,12 +54,13 @@ impl ConnectionSlots {
         }
     }
 
-    /// Takes a normal slot if one is free.
+    /// Takes a connection slot that is not reserved for operators, if one is free.
     pub fn take(&self) -> Option<Slot> {
         Arc::clone(&self.normal).try_acquire_owned().ok()
     }
 
-    /// Takes a reserved slot, evicting a silent connection if necessary. Returns `None` if no slot becomes free in time.
+    /// Takes a connection slot reserved for operators, evicting a connection that has sent nothing if necessary. Returns `None` if no slot
+    /// becomes free in time.
     pub(super) fn take_reserved(
         &mut self,
         client: &Arc<ClientSocket>,
@@ -77,9 +78,10 @@ impl ConnectionSlots {
         }
     }
 
-    /// Returns true if a reserved slot is free or will be soon. If there are as many claimants as slots, evicts the oldest silent one.
+    /// Returns true if a connection slot reserved for operators is free or will be soon. If all are claimed, evicts the oldest connection
+    /// that has sent nothing.
     ///
-    /// This counts claimants instead of free permits, because a waiting connection may be about to take a permit.
+    /// This counts connections instead of free permits, because a waiting connection may be about to take a permit.
     fn evict_if_full(&mut self) -> bool {
         self.claimants.retain(|client| client.strong_count() > 0);
         if self.claimants.len() < self.reserved_max {

@@ -14,12 +14,12 @@ use tokio::sync::{Notify, OwnedSemaphorePermit};
 
 use super::timeouts::ConnectionTimer;
 
-/// The response to a client for which there is no slot.
+/// The response to a client when the connection limit is reached.
 const NO_FREE_SLOT: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\nretry-after: 1\r\ncontent-type: text/plain\r\n\
 content-length: 81\r\n\r\nthis node has reached `limits.connections_max`: retry later or use another node\r\n";
 
-/// A connection slot, released when dropped.
+/// A permit for one connection under the connection limit, released when dropped.
 pub(super) type Slot = OwnedSemaphorePermit;
 
 /// The write half of a client's socket, and the state of its connection.
@@ -31,7 +31,7 @@ pub(super) struct ClientSocket {
     /// True if the connection uses TLS, in which case no plaintext may be written.
     pub(super) is_tls: AtomicBool,
     pub(super) progress: Arc<ConnectionTimer>,
-    /// Notified when the connection should give up its slot.
+    /// Notified when this connection should close to make room for another client.
     evicted: Notify,
     /// Notified when the client sends a request that is not an ingest request.
     pub(super) sent_non_ingest: Notify,
@@ -79,7 +79,7 @@ impl ClientSocket {
         self.evicted.notify_one();
     }
 
-    /// Waits until the connection is evicted and is still silent.
+    /// Waits until the connection is evicted and the client has still sent nothing.
     pub(super) async fn wait_for_eviction(&self) {
         loop {
             self.evicted.notified().await;
@@ -89,7 +89,7 @@ impl ClientSocket {
         }
     }
 
-    /// Sends a 503 to a client that gets no slot.
+    /// Sends a 503 to a client because the connection limit is reached.
     pub(super) fn refuse(&self) {
         self.write_raw(NO_FREE_SLOT);
     }
@@ -105,7 +105,7 @@ impl ClientSocket {
     }
 }
 
-/// The stream that hyper reads and writes. It holds the connection's slot.
+/// The stream that hyper reads and writes. The connection counts against the connection limit until it is dropped.
 pub(super) struct SharedSocket {
     client: Arc<ClientSocket>,
     read_half: OwnedReadHalf,
