@@ -1,7 +1,8 @@
-//! Groups the rows of a block into classes by stream and by selected metadata fields.
+//! Groups the rows of a block by stream and by selected metadata fields. A *class* is a number that the caller assigns to rows it treats
+//! alike, such as the rows of one result series.
 //!
-//! The caller's [`FieldClassifier`] is consulted once per combination of values, not once per row. If it rules out a whole stream, that stream's
-//! per-row values are not read.
+//! The caller's [`FieldClassifier`] is consulted once per combination of values, not once per row. If it rules out a whole stream, that
+//! stream's per-row values are not read.
 
 use std::cell::{Cell, OnceCell};
 use std::ops::Range;
@@ -14,25 +15,25 @@ use super::value_counts::ValueCounts;
 use super::values::VariableValues;
 use super::{BlockError, get_or_try_init};
 
-/// The most dictionary code combinations whose classes are cached per stream. Above this, each row is classified separately.
+/// The most combinations of field values for which the classifier's result is cached per stream. Above this, it is called for each row.
 const COMBINATIONS_MAX: usize = 1 << 12;
-/// The cost of one [`FieldClassifier`] call, in rows scanned. A generous estimate.
+/// A generous estimate of how many rows can be scanned in the time of one [`FieldClassifier`] call.
 const ROWS_PER_CLASSIFIER_CALL: usize = 16;
 
-/// Assigns a class to rows based on their stream and metadata fields.
+/// Groups rows by their stream and metadata fields. Each group is identified by a number of the implementor's choice, called its class.
 pub trait FieldClassifier {
-    /// Returns true if the field with this name can affect the class.
+    /// Returns true if the metadata field with this name can affect how rows are grouped.
     fn uses_field(&self, name: &str) -> bool;
 
-    /// Returns true if rows of the stream with this index could have a class, given these values of the relevant fields. May be called with
-    /// combinations that occur in no row.
+    /// Returns false if rows with this stream index and these field values would be skipped. May be called with values that occur in no
+    /// row.
     fn may_match(&self, stream: u32, fields: &[(&str, &str)]) -> bool;
 
-    /// Returns the class for these field values, or `None` to skip such rows.
+    /// Returns the class (group number) for rows with this stream index and these field values, or `None` to skip such rows.
     fn class(&mut self, stream: u32, fields: &[(&str, &str)]) -> Option<u32>;
 }
 
-/// Merges consecutive rows of the same class into ranges and passes them to a callback.
+/// Merges consecutive rows with the same class (caller-assigned group number) into ranges and passes them to a callback.
 pub(super) struct ClassRunBuilder<'a> {
     start: u32,
     class: Option<u32>,
@@ -59,7 +60,7 @@ impl<'a> ClassRunBuilder<'a> {
     }
 }
 
-/// Caches the class of the most recent stream, for when no field affects the class.
+/// Caches the classifier's result for the most recent stream, for when rows are grouped by stream only.
 #[derive(Default)]
 pub(super) struct StreamClassCache(Option<(u32, Option<u32>)>);
 
@@ -72,24 +73,24 @@ impl StreamClassCache {
     }
 }
 
-/// Classifies the rows of one field schema.
+/// Groups the rows that share one schema (list of metadata field names) by their field values.
 struct SchemaClassifier<'a> {
     fields: &'a FieldsReader,
     schema: &'a FieldSchema,
-    /// The positions of the fields that affect the class.
+    /// The positions in the schema of the fields that rows are grouped by.
     relevant_fields: Vec<usize>,
-    /// Each relevant field's dictionary and its size. Empty unless all of them are dictionary-encoded.
+    /// The dictionary of distinct values, and its size, for each field that rows are grouped by. Empty unless all are dictionary-encoded.
     dictionaries: Vec<(VariableValues<'a>, usize)>,
-    /// The cached class for each combination of dictionary codes. Empty if there are too many combinations or a field is not
+    /// The classifier's cached result for each combination of field values. Empty if there are too many combinations or a field is not
     /// dictionary-encoded.
     classes: Vec<Cell<Option<Option<u32>>>>,
-    /// Each relevant field's values, indexed by the row's rank within the schema.
+    /// The values of each field that rows are grouped by, indexed by the row's position among the rows of this schema.
     values: OnceCell<Vec<VariableValues<'a>>>,
-    /// Bytes decoded so far for each kind of [`ClassifierCall`].
+    /// The bytes of field values decoded so far for each of the two classifier methods. Used to limit decoding work.
     written: [Cell<usize>; 2],
 }
 
-/// The [`FieldClassifier`] method that values are decoded for.
+/// The classifier method that field values are being decoded for.
 #[derive(Clone, Copy)]
 enum ClassifierCall {
     MayMatch,
@@ -128,7 +129,7 @@ impl<'a> SchemaClassifier<'a> {
         get_or_try_init(&self.values, || self.relevant_fields.iter().map(open).collect()).map(Vec::as_slice)
     }
 
-    /// Calls `ask` with the names and values of the relevant fields. `write` appends each field's value.
+    /// Calls `ask` with the name and value of each field that rows are grouped by. `write` appends a field's value to a buffer.
     fn with_field_values<T>(
         &self,
         request: ClassifierCall,
@@ -155,7 +156,8 @@ impl<'a> SchemaClassifier<'a> {
         Ok(ask(&fields))
     }
 
-    /// Like `ask`, for a combination of dictionary codes. The last field's code varies fastest.
+    /// Calls `ask` with the field names and values that `combination` identifies. It is a mixed-radix number with one dictionary index per
+    /// field, and the last field varies fastest.
     fn with_dictionary_values<T>(
         &self,
         request: ClassifierCall,
@@ -170,7 +172,8 @@ impl<'a> SchemaClassifier<'a> {
         self.with_field_values(request, |at, texts| self.dictionaries[at].0.write(numbers[at], texts), ask)
     }
 
-    /// Returns true if rows of the stream could have a class, or if finding out is too expensive.
+    /// Returns true if the classifier accepts any combination of this schema's field values in `stream`, or if testing them all is too
+    /// expensive.
     fn may_match(&self, stream: u32, classifier: &dyn FieldClassifier) -> Result<bool, BlockError> {
         for combination in 0..self.classes.len() {
             let is_costly = self.written[ClassifierCall::MayMatch as usize].get() > BLOCK_DECOMPRESSED_BYTES_MAX;
@@ -185,7 +188,8 @@ impl<'a> SchemaClassifier<'a> {
         Ok(self.classes.is_empty())
     }
 
-    /// Returns the class for a combination of dictionary codes, using the cache.
+    /// Returns the class (group number) for one combination of dictionary-encoded field values, calling the classifier only on a cache
+    /// miss.
     #[inline]
     fn class_of_codes(
         &self,
@@ -202,7 +206,7 @@ impl<'a> SchemaClassifier<'a> {
         Ok(class)
     }
 
-    /// Returns the class of the row with this rank within the schema.
+    /// Returns the class (group number) of a row. `rank` is its position among the rows of this schema.
     fn class(&self, rank: usize, stream: u32, classifier: &mut dyn FieldClassifier) -> Result<Option<u32>, BlockError> {
         let values = self.values()?;
         if self.classes.is_empty() {
@@ -214,7 +218,7 @@ impl<'a> SchemaClassifier<'a> {
         self.class_of_codes(combination, stream, classifier)
     }
 
-    /// Returns each row's dictionary code, if there is exactly one relevant field and its codes fit in a byte.
+    /// Returns each row's index into the field's dictionary, if rows are grouped by exactly one field and the indexes fit in a byte.
     fn byte_codes(&self) -> Result<Option<&[u8]>, BlockError> {
         Ok(match self.values()? {
             [VariableValues::Dictionary(_, _, index)] if !self.classes.is_empty() => index.bytes(),
@@ -222,7 +226,8 @@ impl<'a> SchemaClassifier<'a> {
         })
     }
 
-    /// Calls `each` with a class and a row count, given the number of rows for each combination in `counts`.
+    /// Converts `counts`, the number of rows per combination of field values, into calls of `each` with a class (group number) and a row
+    /// count.
     fn add(
         &self,
         counts: &[u32],
@@ -238,7 +243,8 @@ impl<'a> SchemaClassifier<'a> {
         Ok(())
     }
 
-    /// Counts the rows in `ranks` for each combination. Requires at most one relevant field.
+    /// Counts how many of this schema's rows at positions `ranks` have each value of the grouping field. There must be at most one such
+    /// field.
     fn count(&self, ranks: Range<usize>) -> Result<Vec<u32>, BlockError> {
         let rows = ranks.len() as u32;
         Ok(match self.values()? {
@@ -277,7 +283,7 @@ fn histogram(bytes: &[u8]) -> [u32; 256] {
     all
 }
 
-/// A cursor that tracks how many rows of each schema precede the current row.
+/// A cursor over a block's rows that counts how many rows of each schema (list of field names) precede the current row.
 struct RankCursor {
     row: usize,
     of: Vec<u32>,
@@ -297,11 +303,12 @@ impl RankCursor {
     }
 }
 
-/// Classifies the rows of a sealed block.
+/// Groups the rows of a sealed block by stream and metadata field values.
 pub(super) struct BlockClassifier<'a> {
     fields: &'a FieldsReader,
     forms: Vec<SchemaClassifier<'a>>,
-    /// The stream length from which it pays to test all code combinations before reading per-row values.
+    /// The minimum number of rows in a stream for which it pays to first ask whether any combination of field values can match. If none
+    /// can, the stream's per-row values are not read.
     min_rows_to_precheck: usize,
     last: Option<u32>,
 }
@@ -318,14 +325,16 @@ impl<'a> BlockClassifier<'a> {
         Ok(Self { fields, forms, min_rows_to_precheck, last: None })
     }
 
-    /// Switches to `stream`, clearing the cached classes if it differs from the previous one.
+    /// Switches to `stream`. If it differs from the previous stream, clears the cached classifier results, which are valid for one stream
+    /// only.
     fn begin(&mut self, stream: u32) {
         if self.last.replace(stream) != Some(stream) && !mutant!(StreamBeforeRemembered) {
             self.forms.iter().flat_map(|form| &form.classes).for_each(|class| class.set(None));
         }
     }
 
-    /// Returns true if any of a stream's rows could have a class. Always true for a short run, where the check does not pay.
+    /// Returns false if the classifier would skip every row of `stream`. Returns true without checking if `rows` is too small for the check
+    /// to pay.
     fn may_match(&self, stream: u32, rows: usize, classifier: &dyn FieldClassifier) -> Result<bool, BlockError> {
         if rows < self.min_rows_to_precheck {
             return Ok(true);
@@ -338,7 +347,8 @@ impl<'a> BlockClassifier<'a> {
         Ok(false)
     }
 
-    /// Calls `each` with every range of consecutive rows that share a class. `runs` are the rows to classify, by stream.
+    /// Calls `each` with every range of consecutive rows that share a class (group number). `runs` holds pairs of stream index and row
+    /// range.
     pub(super) fn classify(
         &mut self,
         runs: impl Iterator<Item = (u32, Range<u32>)>,
@@ -390,8 +400,8 @@ impl<'a> BlockClassifier<'a> {
         Ok(())
     }
 
-    /// Calls `each` with a class and a row count for the rows in `runs`. A class may be reported more than once. `all` holds the runs of
-    /// the whole block.
+    /// Counts the rows in `runs` per class (group number) and passes each class and count to `each`, possibly more than once per class.
+    /// `runs` holds the selected row ranges by stream, and `all` holds those of the whole block.
     pub(super) fn count(
         &mut self,
         all: &[(u32, Range<u32>)],
@@ -431,12 +441,12 @@ impl<'a> BlockClassifier<'a> {
         Ok(())
     }
 
-    /// Returns the block's precomputed value counts for the relevant fields, if it has them.
+    /// Returns the block's precomputed row counts per value of the fields that rows are grouped by, if it stores them.
     fn value_counts(&self, runs: &[(u32, Range<u32>)]) -> Result<Option<ValueCounts>, BlockError> {
         let message =
             |form: &SchemaClassifier<'_>| form.relevant_fields.first().copied().filter(|_| form.classes.len() > 1);
         let message: Vec<Option<usize>> = self.forms.iter().map(message).collect();
-        // With one schema and no relevant field, the run lengths already give the counts.
+        // With one schema and no field to group by, each stream's row count is already the answer.
         if message == [None] { Ok(None) } else { self.fields.value_counts(runs, &message) }
     }
 }

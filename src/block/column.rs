@@ -43,7 +43,7 @@ use super::planes::{BytePlanes, PlaneLayout};
 use super::rows::RowMetadata;
 use super::text::{self, LineInput, TextEncoder};
 
-/// Accumulates the header statistics and stream runs that both formats store.
+/// Accumulates a block's header statistics (row count, time and offset range, size) and its runs of consecutive rows from one stream.
 #[derive(Debug, Default)]
 struct HeaderBuilder {
     /// Pairs of stream index and row count, in row order.
@@ -105,7 +105,7 @@ pub(super) struct BatchColumns {
 }
 
 impl BatchColumns {
-    /// Adds a row of the stream with this index.
+    /// Adds a row to the batch. `stream` is an index into the batch's list of streams.
     pub(super) fn push<'a>(
         &mut self,
         stream: u32,
@@ -192,7 +192,7 @@ impl SealedColumns {
         }
     }
 
-    /// Adds a row of the stream with this index. Timestamps within a stream must be ascending.
+    /// Adds a row to the block. `stream` is an index into the block's list of streams. Timestamps within a stream must be ascending.
     pub(super) fn push<'a>(
         &mut self,
         stream: u32,
@@ -253,8 +253,8 @@ impl SealedColumns {
 /// A column of precomputed counts is omitted if it would take more than one byte per this many rows.
 pub(super) const MIN_ROWS_PER_COUNT_BYTE: usize = 4;
 
-/// The maximum uncompressed size of a short column. Every piece of a split column is longer than this, so that the stable sort keeps the
-/// pieces in order.
+/// Columns up to this uncompressed size are written at the start of a block, where one read fetches them all. Every piece of a split column
+/// is longer than this, so that the stable sort keeps the pieces in order.
 pub(super) const SHORT_COLUMN_BYTES: usize = 4 << 10;
 
 fn greatest_common_divisor(mut a: u64, mut b: u64) -> u64 {
@@ -264,7 +264,8 @@ fn greatest_common_divisor(mut a: u64, mut b: u64) -> u64 {
     a
 }
 
-/// Encodes the timestamps. Returns the compressible and the incompressible column. `runs` gives each stream's row count.
+/// Encodes a block's timestamps as deltas. Returns two columns: the bytes worth compressing, and the random-looking bytes that are stored
+/// uncompressed. `runs` gives each stream's row count.
 fn put_times(times: &[i64], runs: &[(u32, u32)]) -> (Vec<u8>, Vec<u8>) {
     let (mut deltas, mut firsts, mut row) = (Vec::with_capacity(times.len()), Vec::new(), 0);
     for (_, rows) in runs {
@@ -340,8 +341,8 @@ pub(super) fn read_lines(block: &BlockContainer) -> Result<(Vec<u32>, String), B
     Ok((ends, text))
 }
 
-/// Checks the timestamps against the header's time range, which readers use to skip blocks. If `ascend` is set, only the first and last row
-/// of each run are examined.
+/// Checks the timestamps against the header's time range, which readers use to skip blocks. Set `ascend` if each stream's rows are sorted
+/// by time, so that only its first and last row need checking.
 pub(super) fn check_times(
     header: &BlockHeader,
     times: &[i64],
@@ -361,7 +362,7 @@ pub(super) fn check_times(
     }
 }
 
-/// Decodes the runs column into stream indexes and row ranges, in row order.
+/// Decodes which rows belong to which stream, as pairs of stream index and row range in row order.
 pub(super) fn runs(block: &BlockContainer) -> Result<Vec<(u32, Range<u32>)>, BlockError> {
     read_runs(&block.column(Column::Runs)?, &block.header).ok_or(BlockError::Malformed { part: "runs" })
 }

@@ -59,7 +59,7 @@ pub(super) fn digest<E>(rows: &Rows, mut line: impl FnMut(usize, &mut Vec<u8>) -
     Ok(sum)
 }
 
-/// Serializes a field name and pads it for [`append`]. Also returns the unpadded length.
+/// Serializes a field name and pads it with zeros, so that [`append`] can use a fixed-size copy. Also returns the unpadded length.
 fn padded(name: &str) -> (Vec<u8>, usize) {
     let mut bytes = Vec::new();
     put_text(&mut bytes, name);
@@ -81,7 +81,8 @@ fn append(text: &[u8], len: usize, out: &mut Vec<u8>) {
     }
 }
 
-/// Not inlined, or the compiler merges both copies into one `memcpy` call.
+/// Appends `text` with a variable-length copy. Not inlined, or the compiler merges it and the caller's fixed-size copy into one `memcpy`
+/// call.
 #[inline(never)]
 fn append_long(text: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(text);

@@ -11,7 +11,7 @@ pub enum BlockError {
     /// The data is not a block, or is the wrong kind of block.
     #[error("not a block of kind {kind}")]
     NotABlock {
-        /// The expected kind: 0 for a batch, 1 for a sealed block.
+        /// The expected block format: 0 for a batch, 1 for a sealed block.
         kind: u8,
     },
     /// The block uses an unsupported format version.
@@ -19,10 +19,10 @@ pub enum BlockError {
         "unsupported block format version {found} (this build reads version {known}): run the version that wrote it"
     )]
     Version { found: u8, known: u8 },
-    /// The data changed after it was written.
+    /// A checksum does not match, so the block was corrupted after it was written.
     #[error("block checksum does not match in {part}")]
     Checksum {
-        /// "header", or the name of a column.
+        /// The part of the block whose checksum does not match: "header", or the name of a column.
         part: &'static str,
     },
     /// Reading from disk failed.

@@ -1,15 +1,15 @@
 //! The structured metadata of a sealed block.
 //!
-//! A row's *schema* (`FieldSchema`) is its ordered list of field names. Each field of each schema is stored as a column of values, so a filter on
-//! a field examines each distinct value only once.
+//! A row's *schema* (`FieldSchema`) is its ordered list of field names. Each field of each schema is stored as a column of values, so a
+//! filter on a field examines each distinct value only once.
 //!
 //! In addition to the value columns, a block has these. All are omitted if no row has metadata.
 //!
 //! ```text
 //!   names          per distinct name: varint length, bytes
 //!   schemas        per schema: varint row count, varint field count, and a varint name index per field
-//!   row schemas    each row's schema number, see super::kinds
-//!   value counts   the number of rows per stream and value, see super::tallies
+//!   row schemas    each row's schema number, see super::grouping
+//!   value counts   the number of rows per stream and value, see super::value_counts
 //! ```
 //!
 //! Values are ordered by schema, then field, then row, and encoded as described in [`super::values`].
@@ -50,10 +50,10 @@ static VALUES: values::ValueColumns = values::ValueColumns {
 pub(super) struct FieldsEncoder {
     names: Vec<Box<[u8]>>,
     known_names: InternTable,
-    /// For each schema, its field name indexes and its rows.
+    /// For each schema (distinct list of field names), the indexes of its names and the rows that use it.
     schemas: Vec<(Vec<u32>, Vec<u32>)>,
     known_schemas: InternTable,
-    /// Each row's schema number.
+    /// For each row, the index in `schemas` of its list of field names.
     row_schemas: Vec<u32>,
     /// The index in `values` of each row's first field.
     firsts: Vec<u32>,
@@ -117,7 +117,7 @@ impl FieldsEncoder {
         number
     }
 
-    /// Interns the schema in `self.row` and returns its number.
+    /// Returns the number of the schema (list of field names) in `self.row`, adding the schema if it is new.
     fn intern_schema(&mut self) -> u32 {
         let Self { schemas, known_schemas, row_schemas, row, .. } = self;
         if let Some(last) = row_schemas.last().filter(|last| schemas[**last as usize].0.iter().eq(&*row)) {
@@ -197,7 +197,7 @@ impl FieldsEncoder {
 /// An ordered list of field names, shared by a group of rows.
 #[derive(Debug)]
 pub(super) struct FieldSchema {
-    /// Name indexes, in the order the fields were sent.
+    /// The field names as indexes into the block's name table, in the order the fields were sent.
     pub(super) names: Vec<u32>,
     pub(super) rows: usize,
     pub(super) encodings: Vec<ValueEncoding>,
@@ -213,7 +213,7 @@ pub(super) struct FieldsReader {
     grouping: OnceCell<RowGrouping>,
 }
 
-/// The values of one field of a schema, either still encoded or fully decoded.
+/// The values of one metadata field, either still encoded or fully decoded.
 enum FieldValues<'a> {
     Encoded(VariableValues<'a>),
     Decoded(Vec<PackedValue>),
@@ -223,7 +223,7 @@ pub(super) fn malformed() -> BlockError {
     BlockError::Malformed { part: "fields" }
 }
 
-/// Decodes the names column.
+/// Decodes a block's table of distinct metadata field names.
 pub(super) fn read_names(bytes: &[u8]) -> Option<Vec<Box<str>>> {
     let mut reader = ColumnReader(bytes);
     let mut names = Vec::new();
@@ -285,7 +285,7 @@ impl FieldsReader {
         self.block.header.rows as usize
     }
 
-    /// Returns each row's schema and its rank within that schema.
+    /// Returns each row's schema (list of field names) and its position among the rows with that schema.
     pub(super) fn grouping(&self) -> Result<&RowGrouping, BlockError> {
         get_or_try_init(&self.grouping, || {
             let counts: Vec<u32> = self.schemas.iter().map(|form| form.rows as u32).collect();
@@ -293,8 +293,8 @@ impl FieldsReader {
         })
     }
 
-    /// Returns the precomputed value counts per stream run. `selected_fields` selects one field per schema, or `None` for that schema's plain row
-    /// count. Returns `None` if the block does not store these counts.
+    /// Returns the precomputed number of rows per stream and field value, or `None` if the block does not store them. `selected_fields`
+    /// holds, for each schema, the field to count by, or `None` to count all its rows.
     pub(super) fn value_counts(
         &self,
         runs: &[(u32, Range<u32>)],

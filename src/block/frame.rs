@@ -38,7 +38,7 @@ const MAGIC: u32 = u32::from_le_bytes(*b"MPBK");
 const VERSION: u8 = 3;
 const HEADER_BYTES: usize = 64;
 const DIRECTORY_ENTRY_BYTES: usize = 16;
-/// The offset of the header checksum.
+/// The byte offset of the checksum within a block's header.
 const HEADER_CHECKSUM_OFFSET: usize = 60;
 /// The minimum frame size to compress. Below this, the zstd header outweighs the savings.
 const MIN_FRAME_BYTES_TO_COMPRESS: usize = 64;
@@ -48,7 +48,7 @@ const MIN_BLOCK_BYTES_TO_COMPRESS: usize = 1 << 10;
 const UNCOMPRESSED: u8 = 0;
 const ZSTD: u8 = 1;
 
-/// Identifies the column that a frame belongs to.
+/// Identifies a column of a block. Each frame (separately compressed and checksummed chunk) belongs to one column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Column {
@@ -97,7 +97,7 @@ pub(super) enum Column {
 }
 
 impl Column {
-    /// Ordered by column number.
+    /// All columns, ordered by their number in the block format.
     const ALL: [Self; 42] = [
         Self::Streams,
         Self::Runs,
@@ -260,7 +260,7 @@ pub(super) fn raw_bytes(block: &[u8]) -> u64 {
     block.first_chunk::<HEADER_BYTES>().map_or(0, |header| u64_at(header, 48))
 }
 
-/// A block with a validated header and directory.
+/// An opened block whose header and frame directory are validated. Its columns are read and decompressed on demand.
 #[derive(Clone, Debug)]
 pub(super) struct BlockContainer {
     source: BlockSource,
@@ -275,7 +275,8 @@ impl BlockContainer {
         Self::read(BlockSource { front: bytes, rest: None }, len, kind)
     }
 
-    /// Like `open`, for an external block of `len` bytes. Reads the first `BLOCK_FRONT_BYTES` eagerly.
+    /// Opens a block of `len` bytes that is not in memory, validating its header and frame directory. Reads the first `BLOCK_FRONT_BYTES`
+    /// eagerly.
     pub(super) fn open_at(reader: Arc<dyn BlockBytes>, len: usize, kind: u8) -> Result<Self, BlockError> {
         let mut front = vec![0; len.min(BLOCK_FRONT_BYTES)];
         reader.read_at(0, &mut front)?;
@@ -362,13 +363,13 @@ impl BlockContainer {
         self.source.front.len() + self.frames.len() * size_of::<Frame>()
     }
 
-    /// Returns the encoded block. Complete only for an in-memory block.
+    /// Returns the block's encoded bytes. For a block that is read from disk on demand, this is only the prefix held in memory.
     pub(super) fn bytes(&self) -> &Bytes {
         &self.source.front
     }
 }
 
-/// A column whose frames are loaded on first use.
+/// A column of a block that is read and decompressed on demand, one frame (compressed chunk) at a time.
 #[derive(Debug)]
 pub(super) struct LazyColumn {
     block: BlockContainer,
@@ -380,7 +381,7 @@ pub(super) struct LazyColumn {
 
 #[derive(Debug)]
 struct LazyFrame {
-    /// The frame's index in the directory.
+    /// The frame's index in the block's list of frames.
     at: usize,
     /// The frame's end offset in the column.
     end: usize,
@@ -478,7 +479,7 @@ fn decompress(codec: u8, stored: Bytes, raw: usize) -> Option<Bytes> {
                 Some(context) => context,
                 None => zstd::bulk::Decompressor::new().ok()?,
             };
-            // The capacity limits the output size.
+            // The buffer's capacity limits the decompressed size, so a corrupt frame cannot exhaust memory.
             let mut out = Vec::with_capacity(raw);
             let read = context.decompress_to_buffer(&stored, &mut out).ok()?;
             *kept = Some(context);
@@ -491,7 +492,7 @@ fn decompress(codec: u8, stored: Bytes, raw: usize) -> Option<Bytes> {
 /// Writes blocks, reusing one zstd context.
 pub(super) struct BlockWriter {
     context: zstd::bulk::Compressor<'static>,
-    /// Whether compression is enabled.
+    /// Whether frames are compressed with zstd. If false, they are stored uncompressed.
     pub(super) compress: bool,
 }
 
@@ -577,7 +578,7 @@ fn write_header(header: &BlockHeader, frames: usize, out: &mut [u8]) {
 }
 
 fn size(len: usize) -> [u8; 4] {
-    u32::try_from(len).expect("bounded by BLOCK_INFLATED_BYTES_MAX").to_le_bytes()
+    u32::try_from(len).expect("a block is smaller than BLOCK_DECOMPRESSED_BYTES_MAX").to_le_bytes()
 }
 
 /// Returns the block with one column replaced and valid checksums.
@@ -590,15 +591,15 @@ pub(super) fn replace_column(bytes: Bytes, kind: u8, column: usize, content: &[u
     BlockWriter::new(1, 0).block(&block.header, &columns).into()
 }
 
-/// The index of the line variables' encodings column in `Column::ALL`.
+/// The index in `Column::ALL` of the column that describes how the variable parts of log lines are encoded.
 #[cfg(test)]
 pub(super) const ENCODINGS_COLUMN: usize = Column::Encodings as usize - 1;
 
-/// The index of the fields' encodings column in `Column::ALL`.
+/// The index in `Column::ALL` of the column that describes how metadata field values are encoded.
 #[cfg(test)]
 pub(super) const FIELD_ENCODINGS_COLUMN: usize = Column::FieldEncodings as usize - 1;
 
-/// The indexes of the per-row metadata columns: schema numbers and dictionary codes.
+/// The indexes in `Column::ALL` of the metadata columns that have an entry per row: schema numbers and dictionary indexes.
 #[cfg(test)]
 pub(super) const PER_ROW_FIELD_COLUMNS: [usize; 2] = [Column::SchemaOf as usize - 1, Column::FieldIndexes as usize - 1];
 

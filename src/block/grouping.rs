@@ -20,7 +20,7 @@ fn planes(kinds: usize) -> usize {
     if kinds > 256 { 2 } else { 1 }
 }
 
-/// The validated group number and rank of each row.
+/// Maps each row of a block to its group (line template or field schema) and to its position within that group.
 #[derive(Clone, Debug)]
 pub(super) struct RowGrouping {
     group: Vec<u16>,
@@ -29,7 +29,7 @@ pub(super) struct RowGrouping {
 }
 
 impl RowGrouping {
-    /// Decodes the column and checks it against `counts`, the expected number of rows in each group.
+    /// Decodes each row's group number from `bytes`, and checks the result against `counts`, the expected number of rows in each group.
     pub(super) fn read(bytes: Bytes, rows: usize, counts: &[u32]) -> Result<Self, BlockError> {
         let malformed = BlockError::Malformed { part: "row grouping" };
         if bytes.len() != rows * planes(counts.len()) {
@@ -52,7 +52,7 @@ impl RowGrouping {
         self.group[rows].iter().for_each(|kind| counts[usize::from(*kind)] += 1);
     }
 
-    /// Returns a row's group number.
+    /// Returns the number of a row's group, which is its line template or field schema.
     #[inline]
     pub(super) fn group(&self, row: usize) -> usize {
         self.group[row].into()
@@ -64,7 +64,7 @@ impl RowGrouping {
         self.ranks[row] as usize
     }
 
-    /// Returns the group number and rank of each row in the range.
+    /// Returns, for each row in the range, its group number and its position within that group.
     #[inline]
     pub(super) fn each(&self, rows: Range<usize>) -> impl DoubleEndedIterator<Item = (usize, usize)> {
         self.group[rows.clone()].iter().zip(&self.ranks[rows]).map(|(kind, rank)| (usize::from(*kind), *rank as usize))

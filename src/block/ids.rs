@@ -18,16 +18,16 @@ use super::BlockError;
 use super::frame::BlockBytes;
 use super::masks::{WINDOW, characters, mask, ones, within};
 
-/// The minimum length of an ID.
+/// The minimum number of letters and digits for a word in a log line to be indexed as an ID, such as a trace ID.
 const ID_LEN_MIN: usize = 10;
-/// The length of a minimizer.
+/// The length of a minimizer, the substring of an ID that is hashed into the Bloom filter.
 const MINIMIZER_LEN: usize = 6;
 const BUCKET: usize = 64;
 const BITS: u64 = 8 * (BUCKET as u64 - 4);
-/// Filter bits per minimizer. The false positive rate is about 1 in 16 per minimizer, and an ID has several.
+/// Bloom filter bits per indexed ID substring. The false positive rate is about 1 in 16 per substring, and an ID has several.
 const BITS_PER_MINIMIZER: usize = 6;
 
-/// An in-memory ID filter.
+/// An in-memory Bloom filter of the IDs, such as trace IDs, that occur in a set of log lines.
 #[derive(Clone, Debug)]
 pub struct IdFilter(Box<[u8]>);
 
@@ -51,18 +51,19 @@ impl BlockBytes for IdFilter {
     }
 }
 
-/// The hashed minimizers of the IDs in some text.
+/// The Bloom filter keys for the IDs (such as trace IDs) in some text. Each is the hash of a minimizer, a selected six-character substring
+/// of an ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IdMinimizers(Vec<u64>);
 
-/// Hashes a minimizer whose characters are packed in little-endian order.
+/// Hashes a six-character substring of an ID, given as a little-endian integer.
 fn hash(characters: u64) -> u64 {
     let hash = characters.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     hash ^ (hash >> 32)
 }
 
 impl IdMinimizers {
-    /// Adds the minimizers of the ids in a text.
+    /// Finds the IDs in `text` (long alphanumeric words with a digit) and adds their Bloom filter keys.
     pub fn add(&mut self, text: &[u8]) {
         let (windows, rest) = text.as_chunks();
         let (mut last, mut start) = ([b' '; WINDOW], 0);
@@ -99,7 +100,7 @@ impl IdMinimizers {
         self.0.truncate(end);
     }
 
-    /// Returns true if no ID was found, in which case no block can be skipped.
+    /// Returns true if the text contained no ID, in which case the Bloom filter cannot be used to skip blocks.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -126,8 +127,8 @@ impl IdMinimizers {
         filter
     }
 
-    /// Estimates the number of distinct minimizers, a few percent too low. Counting bits in a bitmap with eight bits per entry is much
-    /// cheaper than sorting.
+    /// Estimates the number of distinct Bloom filter keys, a few percent too low. Counting bits in a bitmap with eight bits per entry is
+    /// much cheaper than sorting.
     fn estimate_distinct(&self) -> usize {
         let words = self.0.len().div_ceil(8).next_power_of_two();
         let mut marks = vec![0_u64; words];
@@ -137,15 +138,16 @@ impl IdMinimizers {
         marks.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// Builds an in-memory filter.
+    /// Builds an in-memory Bloom filter from these keys.
     pub(super) fn into_filter(self) -> IdFilter {
         IdFilter(self.filter().into())
     }
 
-    /// Tests these minimizers against the filter that ends at offset `end` of `position`. Returns false only if one is definitely absent.
+    /// Looks up these keys in the Bloom filter that ends at offset `end` of the block read through `position`. Returns false only if one is
+    /// definitely absent.
     ///
     /// # Errors
-    /// `BlockError::Checksum` if a bucket is corrupt, or any read error from `position`.
+    /// `BlockError::Checksum` if a bucket is corrupt, or any error from reading the block.
     pub fn may_be_in(&self, position: &dyn BlockBytes, end: usize) -> Result<bool, BlockError> {
         let damaged = BlockError::Checksum { part: "ids" };
         let (mut count, mut bucket) = ([0; 4], [0; BUCKET]);
@@ -223,7 +225,7 @@ mod tests {
     }
 
     proptest! {
-        /// Stored filters depend on this definition, so it must not change.
+        /// Bloom filters in stored blocks depend on how keys are derived from text, so that must not change.
         #[test]
         fn minimizers_match_the_reference_implementation(text in "([a-cZ09]{0,80}[ _é@:]?){0,8}") {
             let words = text.as_bytes().split(|byte| !byte.is_ascii_alphanumeric());

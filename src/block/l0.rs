@@ -166,7 +166,7 @@ impl L0Batch {
         }
     }
 
-    /// Returns the distinct streams, which all belong to one tenant.
+    /// Returns the batch's distinct streams, which all belong to one tenant.
     pub fn streams(&self) -> &[Stream] {
         &self.streams
     }
@@ -208,7 +208,7 @@ impl L0Batch {
         self.block.bytes()
     }
 
-    /// Returns a lazy reader of the records. The first has offset `base`.
+    /// Returns a lazy reader of the batch's records. `base` is the shard offset of the first record.
     pub fn records(&self, base: u64) -> Result<RecordReader, BlockError> {
         RecordReader::open(&self.block, &self.streams, Some(base))
     }

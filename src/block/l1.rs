@@ -18,14 +18,14 @@ use super::text::{LineInput, TemplatedText, TokenizedLines};
 const KIND: u8 = 1;
 /// The zstd level. On real logs sorted by stream, level 3 saves 4% over level 1.
 const COMPRESSION_LEVEL: i32 = 3;
-/// The minimum zstd match length. On the same logs, shorter matches save nothing and make dictionary codes take 50% longer to read.
+/// The minimum zstd match length. On real logs, shorter matches save nothing and make dictionary-encoded columns take 50% longer to read.
 const MIN_MATCH_LEN: u32 = 6;
 
 /// Encodes sealed blocks row by row, reusing its buffers and zstd context.
 pub struct BlockEncoder {
     columns: SealedColumns,
     streams: Vec<Stream>,
-    /// The size of the labels, which can exceed that of the lines if each row has its own stream.
+    /// The total size of the block's stream labels, which can exceed that of its lines if each row has its own stream.
     label_bytes: usize,
     writer: BlockWriter,
 }
@@ -59,7 +59,8 @@ impl BlockEncoder {
         self.columns.push(stream, offset, timestamp, LineInput::Whole(line), metadata);
     }
 
-    /// Like `push`, for a row from another sealed block, whose line is already split into template and values.
+    /// Adds a row from another sealed block during compaction. Its line is already split into template and values, so it is not tokenized
+    /// again.
     pub fn push_tokenized(&mut self, stream: &Stream, TokenizedRows { rows, lines }: &TokenizedRows, row: usize) {
         let stream = self.index(stream);
         self.columns.push(stream, rows.offset(row), rows.timestamp(row), lines.get(row), rows.metadata_bytes(row));
@@ -165,7 +166,7 @@ impl L1Block {
         RecordReader::open(&self.block, &self.streams, None)
     }
 
-    /// Decodes the rows for [`BlockEncoder::push_tokenized`].
+    /// Decodes the rows for compaction, leaving each line split into template and values. See [`BlockEncoder::push_tokenized`].
     pub fn tokenized_rows(&self) -> Result<TokenizedRows, BlockError> {
         let rows = self.rows(Projection { lines: false, metadata: true })?;
         let lines = TokenizedLines::new(&TemplatedText::of_lines(&self.block)?)?;
@@ -174,8 +175,8 @@ impl L1Block {
         Ok(TokenizedRows { rows, lines })
     }
 
-    /// Computes the same value as [`Rows::digest`], hashing each line as it is reconstructed. Skips UTF-8 validation, which a matching
-    /// digest makes redundant.
+    /// Computes the order-independent hash of the block's records, like [`Rows::digest`], but hashes each line as it is reconstructed.
+    /// Skips UTF-8 validation, which a matching digest makes redundant.
     pub fn digest(&self) -> Result<u128, BlockError> {
         let (rows, text) =
             (self.rows(Projection { lines: false, metadata: true })?, TemplatedText::of_lines(&self.block)?);

@@ -2,7 +2,7 @@
 
 use wide::u8x16;
 
-/// The number of bytes per mask.
+/// The number of bytes that one SIMD pass classifies, yielding one bit of a `u64` mask each.
 pub(super) const WINDOW: usize = 64;
 
 /// Returns a bit mask of the bytes for which `test` yields all ones.
@@ -13,20 +13,20 @@ pub(super) fn mask(window: &[u8; WINDOW], test: impl Fn(u8x16) -> u8x16) -> u64 
     bits(0) | bits(1) | bits(2) | bits(3)
 }
 
-/// Matches bytes equal to `byte`.
+/// Returns a SIMD mask of the lanes equal to `byte`.
 #[inline(always)]
 pub(super) fn is(bytes: u8x16, byte: u8) -> u8x16 {
     bytes.simd_eq(u8x16::splat(byte))
 }
 
-/// Matches bytes in `first..=last`.
+/// Returns a SIMD mask of the lanes in `first..=last`.
 #[inline(always)]
 pub(super) fn within(bytes: u8x16, first: u8, last: u8) -> u8x16 {
     let above = bytes - u8x16::splat(first);
     above.min(u8x16::splat(last - first)).simd_eq(above)
 }
 
-/// Matches ASCII letters.
+/// Returns a SIMD mask of the lanes that hold an ASCII letter.
 #[inline(always)]
 pub(super) fn characters(bytes: u8x16) -> u8x16 {
     within(bytes | u8x16::splat(0x20), b'a', b'z')

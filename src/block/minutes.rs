@@ -22,8 +22,8 @@ fn minute_of(time: i64) -> i64 {
     time.div_euclid(MINUTE) + i64::from(time.rem_euclid(MINUTE) > 0)
 }
 
-/// Encodes the column, or returns nothing if it should be omitted. `runs` holds pairs of stream index and row count. Timestamps must ascend
-/// within each run.
+/// Encodes each stream's row count per minute. Returns no bytes if the counts would be too large to be worth storing. `runs` holds pairs of
+/// stream index and row count. Timestamps must ascend within each stream.
 pub(super) fn write(times: &[i64], runs: &[(u32, u32)]) -> Vec<u8> {
     let (mut out, mut rest, mut before) = (Vec::new(), times, 0);
     for (_, rows) in runs {
@@ -51,7 +51,8 @@ pub(super) fn write(times: &[i64], runs: &[(u32, u32)]) -> Vec<u8> {
     out
 }
 
-/// Calls `visit` with the stream index, end time and row count of each non-empty minute. Returns `None` if the column does not match `runs`.
+/// Decodes per-minute row counts, calling `visit` with the stream index, end time and row count of each non-empty minute. Returns `None` if
+/// they do not add up to the streams' row ranges in `runs`.
 pub(super) fn read(bytes: &[u8], runs: &[(u32, Range<u32>)], visit: &mut dyn FnMut(u32, i64, u32)) -> Option<()> {
     let (mut reader, mut before) = (ColumnReader(bytes), 0_i64);
     for (stream, run) in runs {

@@ -5,26 +5,28 @@
 
 use std::ops::Range;
 
-/// The number of bytes sampled to decide whether a plane is incompressible.
+/// The number of bytes sampled to decide whether a byte plane (the nth byte of every integer in a column) is too random to compress.
 const SAMPLE: usize = 256;
-/// Planes shorter than this are always treated as compressible.
+/// Integer columns with fewer values than this are always treated as compressible, because the sample is too small.
 const SAMPLE_MIN: usize = 24;
 
-/// Output buffers for compressible and incompressible planes.
+/// Output buffers for integers split into byte planes, where plane n holds the nth byte of every integer. Random-looking planes are kept
+/// apart, because they do not compress.
 #[derive(Debug, Default)]
 pub(super) struct BytePlanes {
     pub(super) compressible: Vec<u8>,
     pub(super) incompressible: Vec<u8>,
 }
 
-/// The number of planes in a column, and a mask of the incompressible ones (bit 0 is the lowest plane).
+/// Describes integers stored as byte planes (plane n holds the nth byte of every integer): the number of planes, and a mask of those stored
+/// uncompressed. Bit 0 is the lowest plane.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct PlaneLayout {
     pub(super) bytes: u8,
     pub(super) incompressible_mask: u8,
 }
 
-/// Returns the number of planes needed for `value`. Zero needs none.
+/// Returns the number of significant bytes in `value`. Zero has none.
 pub(super) fn width(value: u64) -> u8 {
     8 - (value.leading_zeros() / 8) as u8
 }
@@ -33,7 +35,8 @@ fn byte(value: u64, plane: u8) -> u8 {
     (value >> (8 * plane)).to_le_bytes()[0]
 }
 
-/// Returns true if at least half of the sampled bytes are distinct. For random bytes, about two thirds are.
+/// Returns true if byte number `plane` of the values looks random, meaning that at least half of the sampled bytes are distinct. For random
+/// bytes, about two thirds are.
 fn is_incompressible(values: &[u64], plane: u8) -> bool {
     if values.len() < SAMPLE_MIN {
         return false;
@@ -50,7 +53,7 @@ fn is_incompressible(values: &[u64], plane: u8) -> bool {
 }
 
 impl BytePlanes {
-    /// Appends the planes of `values`.
+    /// Appends `values` as byte planes: the lowest byte of every value, then the next byte of every value, and so on.
     pub(super) fn put(&mut self, values: &[u64]) -> PlaneLayout {
         let bytes = width(values.iter().fold(0, |all, value| all | value));
         let mut incompressible_mask = 0;
@@ -73,18 +76,19 @@ impl BytePlanes {
 }
 
 impl PlaneLayout {
-    /// Returns `None` for a layout that [`BytePlanes::put`] cannot produce.
+    /// Validates a stored layout. Returns `None` for more than eight byte planes, or if the mask marks a plane that does not exist.
     pub(super) fn new(bytes: u8, incompressible_mask: u8) -> Option<Self> {
         (bytes <= 8 && u32::from(incompressible_mask) >> bytes == 0).then_some(Self { bytes, incompressible_mask })
     }
 
-    /// Returns the number of compressible and of incompressible planes.
+    /// Returns how many of each integer's bytes are stored in the compressible column and how many in the incompressible one.
     pub(super) fn counts(self) -> (usize, usize) {
         let noise = self.incompressible_mask.count_ones() as usize;
         (usize::from(self.bytes) - noise, noise)
     }
 
-    /// Reads the planes of `count` numbers from the start of `packed` and `noise`. Returns `None` if either is too short.
+    /// Opens `count` integers whose compressible bytes start `packed` and whose incompressible bytes start `noise`. Returns `None` if
+    /// either is too short.
     pub(super) fn read<'a>(self, packed: &'a [u8], noise: &'a [u8], count: usize) -> Option<PlaneNumbers<'a>> {
         let mut numbers = PlaneNumbers { planes: [&[]; 8], bytes: self.bytes, count };
         let (mut packed, mut noise) = (packed, noise);
@@ -97,7 +101,7 @@ impl PlaneLayout {
     }
 }
 
-/// Integers that are decoded from their byte planes on access.
+/// Integers stored as one slice per byte position (byte planes), and reassembled on access.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PlaneNumbers<'a> {
     planes: [&'a [u8]; 8],
@@ -110,7 +114,7 @@ impl<'a> PlaneNumbers<'a> {
         self.count
     }
 
-    /// Returns an upper bound for the numbers.
+    /// Returns the largest integer that fits in the stored byte width.
     pub(super) fn upper_bound(&self) -> u64 {
         u64::MAX.checked_shr(64 - 8 * u32::from(self.bytes)).unwrap_or(0)
     }
@@ -127,7 +131,7 @@ impl<'a> PlaneNumbers<'a> {
         all
     }
 
-    /// Calls `met` with each number in `range`. Has fast paths for up to five planes, which covers most columns.
+    /// Calls `met` with each integer in `range`. Has fast paths for integers of up to five bytes, which covers most columns.
     #[inline]
     pub(super) fn each(&self, range: Range<usize>, mut met: impl FnMut(u64)) {
         let [a, b, c, d, e] = [0, 1, 2, 3, 4].map(|plane| self.planes[plane].get(range.clone()).unwrap_or(&[]));
@@ -154,7 +158,7 @@ impl<'a> PlaneNumbers<'a> {
             (0..self.count).for_each(met);
             return;
         }
-        // Scan the lowest plane. It is the most likely to be random, and so yields the fewest candidates.
+        // Scan the lowest byte of each integer. It is the most likely to be random, and so yields the fewest candidates.
         for at in memchr::memchr_iter(byte(wanted, 0), self.planes[0]) {
             if self.get(at) == wanted {
                 met(at);

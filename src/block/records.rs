@@ -50,7 +50,7 @@ enum MetadataColumns {
 }
 
 impl RecordReader {
-    /// Reads only the runs column.
+    /// Opens a reader, decoding only which rows belong to which stream. Other columns are decoded on first use.
     pub(super) fn open(block: &BlockContainer, streams: &Arc<[Stream]>, base: Option<u64>) -> Result<Self, BlockError> {
         Ok(Self {
             block: block.clone(),
@@ -181,7 +181,7 @@ impl RecordReader {
         Ok(())
     }
 
-    /// Builds an ID filter from all lines of a batch. A sealed block already stores one.
+    /// Builds a Bloom filter of the IDs, such as trace IDs, in all lines of a batch. A sealed block already stores one.
     pub fn ids(&self) -> Result<IdFilter, BlockError> {
         let (mut ids, all) = (IdMinimizers::default(), RowSelection::all(self.block.header.rows));
         let (ends, lines) = self.read_lines(&all)?;
@@ -216,8 +216,8 @@ impl RecordReader {
         })
     }
 
-    /// Classifies the selected rows by stream and metadata. Calls `each`, in row order, with every range of consecutive rows that share a
-    /// class.
+    /// Groups the selected rows by stream and metadata. Calls `each`, in row order, with every range of consecutive rows to which
+    /// `classifier` assigns the same class (group number).
     pub fn classify(
         &self,
         rows: &RowSelection,
@@ -245,7 +245,8 @@ impl RecordReader {
         Ok(())
     }
 
-    /// Calls `each` with a class and a row count for the selected rows. A class may be reported more than once.
+    /// Counts the selected rows per class, the group number that `classifier` assigns. Calls `each` with a class and a count, possibly more
+    /// than once per class.
     pub fn count(
         &self,
         rows: &RowSelection,
@@ -282,8 +283,8 @@ impl RecordReader {
         })
     }
 
-    /// Classifies the selected rows by their lines, calling `each` as [`RecordReader::classify`] does. Returns false for a batch, which has no
-    /// templates; the caller should read its lines instead.
+    /// Groups the selected rows by their line text. Calls `each` with every range of consecutive rows to which `classifier` assigns the
+    /// same class (group number). Returns false for a batch, which has no line templates; the caller should read its lines instead.
     pub fn classify_lines(
         &self,
         rows: &RowSelection,

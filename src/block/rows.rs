@@ -184,5 +184,5 @@ impl Rows {
 }
 
 fn end(len: usize) -> u32 {
-    u32::try_from(len).expect("bounded by BLOCK_INFLATED_BYTES_MAX")
+    u32::try_from(len).expect("a block is smaller than BLOCK_DECOMPRESSED_BYTES_MAX")
 }

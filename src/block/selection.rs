@@ -7,7 +7,7 @@ use super::masks::{WINDOW, ones};
 /// A sorted set of row numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RowSelection {
-    /// Sorted, non-empty and non-adjacent ranges.
+    /// The selected rows, as sorted, non-empty and non-adjacent ranges.
     runs: Vec<Range<u32>>,
     len: usize,
 }

@@ -15,7 +15,7 @@ fn text() -> impl Strategy<Value = String> {
         "[a-z0-9 =]{1,40}",
         "\\PC{0,20}",
         Just("x".repeat(5_000)),
-        // Few templates, so that many rows share one.
+        // Generate lines with only a few distinct templates, so that many rows share one.
         "took [0-9]{1,3} at 0[0-9]{2}: \"[a-c/ \0\u{1}]{0,3}\" x[0-9a-f]{1,8}\\.",
         "at [0-9]{18} [a-c]1",
     ]
@@ -164,7 +164,7 @@ proptest! {
         let (sorted, block) = seal(flat(&streams, 3));
         for bit in bits {
             prop_assert!(read_l0(flipped(&batch, bit)).is_err());
-            // A flip in the ID filter goes unnoticed here, because the filter is only verified when queried.
+            // A bit flip in the ID Bloom filter goes unnoticed here, because the filter is only verified when queried.
             prop_assert!(read_l1(flipped(&block, bit)).map_or(true, |read| read == sorted));
         }
     }
@@ -249,7 +249,7 @@ fn header_with_an_excessive_raw_size_is_rejected() {
     );
 }
 
-/// Returns an encodings column for one variable with a constant 1 MiB value.
+/// Returns the bytes of an encodings column that declares one line variable whose value is a 1 MiB constant.
 fn constant_mib_encoding() -> Vec<u8> {
     let mut shapes = vec![0];
     super::column::put(&mut shapes, 1 << 20);
@@ -324,7 +324,7 @@ proptest! {
 
 type ClassKey = (Labels, Vec<(String, String)>);
 
-/// Gives its own class to each combination of stream and fields whose names start with `begin`. Skips rows in which such a field equals
+/// Puts each combination of stream and fields whose names start with `prefix` in its own group. Skips rows in which such a field equals
 /// `SKIPPED_VALUE`.
 struct PrefixClassifier<'a> {
     streams: &'a [Stream],
@@ -356,7 +356,7 @@ impl super::FieldClassifier for PrefixClassifier<'_> {
     }
 }
 
-/// Checks row classes and class counts against a naive scan of the records.
+/// Checks grouping and counting by the fields whose names start with `begin` against a naive scan of the records.
 fn check_classes(records: &super::records::RecordReader, flat: &[FlatRecord], begin: &'static str) {
     let all = RowSelection::all(flat.len() as u32);
     let message = |record: &Record| -> Vec<(String, String)> {
@@ -381,7 +381,7 @@ fn check_classes(records: &super::records::RecordReader, flat: &[FlatRecord], be
     assert_eq!(counted(records, begin), expected);
 }
 
-/// Counts the records in each class.
+/// Counts the records per stream and values of the fields whose names start with `begin`.
 fn counted(records: &super::records::RecordReader, begin: &'static str) -> std::collections::BTreeMap<ClassKey, usize> {
     let (mut kinds, mut counts) = (PrefixClassifier::new(records.streams(), begin), Vec::new());
     let all = RowSelection::all(records.len() as u32);

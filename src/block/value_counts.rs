@@ -15,16 +15,16 @@ use std::ops::Range;
 use super::column::{ColumnReader, MIN_ROWS_PER_COUNT_BYTE, put};
 use super::fields::FieldSchema;
 
-/// The dictionary sizes for which counts are stored.
+/// Row counts per value are stored only for fields whose number of distinct values is in this range.
 const COUNTED_DICTIONARY_SIZES: std::ops::RangeInclusive<usize> = 2..=16;
 
-/// Builds the column while the fields are encoded.
+/// Builds a block's column of row counts per stream and field value, while its metadata fields are encoded.
 #[derive(Debug, Default)]
 pub(super) struct ValueCountsEncoder {
     bytes: Vec<u8>,
-    /// The size limit in bytes.
+    /// The column is omitted from the block if it grows beyond this many bytes.
     max_bytes: usize,
-    /// For the current schema, the ranks of its rows in each run that has any.
+    /// For each stream that has rows with the current schema, the range of their positions among that schema's rows.
     ranks: Vec<Range<usize>>,
 }
 
@@ -39,7 +39,7 @@ impl ValueCountsEncoder {
         self.bytes.len() > self.max_bytes
     }
 
-    /// Starts the next schema, which has `rows`. `runs` gives each stream's row count.
+    /// Starts counting the next schema (list of field names), which the row numbers in `rows` use. `runs` gives each stream's row count.
     pub(super) fn start_schema(&mut self, rows: &[u32], runs: &[(u32, u32)], is_only: bool) {
         self.ranks.clear();
         if self.is_too_long() {
@@ -59,7 +59,8 @@ impl ValueCountsEncoder {
         }
     }
 
-    /// Counts one field of the current schema. `of` holds each row's dictionary code, and `dictionary_len` is the dictionary size.
+    /// Stores how often each value of one field occurs in each stream. `of` holds each row's index into a dictionary of `dictionary_len`
+    /// values.
     pub(super) fn field(&mut self, of: &[u32], dictionary_len: usize) {
         if self.is_too_long() || !COUNTED_DICTIONARY_SIZES.contains(&dictionary_len) {
             return;
@@ -71,27 +72,27 @@ impl ValueCountsEncoder {
         }
     }
 
-    /// Returns the column, or nothing if it should be omitted.
+    /// Returns the encoded counts, or no bytes if they are too large to be worth storing.
     pub(super) fn bytes(&self) -> &[u8] {
         if self.is_too_long() { &[] } else { &self.bytes }
     }
 }
 
-/// The value counts of one selected field per schema.
+/// Precomputed row counts per stream and field value, for one selected field of each schema (list of field names).
 #[derive(Debug)]
 pub(super) struct ValueCounts(Vec<SchemaValueCounts>);
 
-/// The value counts for one schema.
+/// Row counts per stream and field value, for the rows that share one schema (list of field names).
 #[derive(Debug)]
 struct SchemaValueCounts {
-    /// For each run, the end of its entries in `counts`.
+    /// For each stream, the end of its entries in `counts`.
     ends: Vec<usize>,
     counts: Vec<u32>,
 }
 
 impl ValueCounts {
-    /// Decodes the counts of the field that `selected` selects in each schema, or the schema's plain row counts if it selects none. There must
-    /// be at least one schema.
+    /// Decodes the row counts per stream and field value. `selected` holds, for each schema in `forms`, the field to count by, or `None` to
+    /// count all its rows. There must be at least one schema.
     ///
     /// Returns `None` if the column does not match `runs` and `forms`, and `Some(None)` if a selected field has no counts.
     pub(super) fn read(
@@ -113,7 +114,8 @@ impl ValueCounts {
         is_whole.then(|| all.into_iter().collect::<Option<_>>().map(Self))
     }
 
-    /// Returns a run's row count for each value of the schema's selected field. Empty if the run has no rows with that schema.
+    /// Returns the number of rows per value of the selected field, for schema number `form` and stream run number `run`. Empty if the
+    /// stream has no rows with that schema.
     pub(super) fn of(&self, form: usize, run: usize) -> &[u32] {
         let SchemaValueCounts { ends, counts } = &self.0[form];
         let start = if run == 0 { 0 } else { ends[run - 1] };
@@ -121,7 +123,7 @@ impl ValueCounts {
     }
 }
 
-/// Reads a schema's row count for each run and subtracts it from `rest`.
+/// Reads how many rows of each stream have one schema, and subtracts that from `rest`, each stream's rows not yet accounted for.
 fn read_rows(reader: &mut ColumnReader<'_>, rest: &mut [u32]) -> Option<Vec<u32>> {
     let take = |rest: &mut u32| {
         let rows = u32::try_from(reader.varint()?).ok()?;
@@ -138,7 +140,7 @@ impl SchemaValueCounts {
         form: &FieldSchema,
         selected: Option<usize>,
     ) -> Option<Option<Self>> {
-        // Skip empty runs. Each iteration then consumes a byte, which bounds the decoding time by the input size.
+        // Skip streams without rows of this schema. Each iteration then consumes a byte, which bounds the decoding time by the input size.
         let used: Vec<u32> = rows.iter().copied().filter(|rows| *rows > 0).collect();
         let mut found = selected.is_none().then(|| (1, used.clone()));
         for (at, shape) in form.encodings.iter().enumerate().take_while(|_| !used.is_empty()) {
@@ -162,7 +164,8 @@ impl SchemaValueCounts {
     }
 }
 
-/// Reads the count for each of `dictionary_len` dictionary entries, for each run. `runs` holds the row counts.
+/// Reads, for each stream, how many rows have each of a field's `dictionary_len` values. `runs` holds each stream's total, from which the
+/// last count is derived.
 fn read_counts(reader: &mut ColumnReader<'_>, runs: &[u32], dictionary_len: usize) -> Option<Vec<u32>> {
     let mut counts = Vec::with_capacity(runs.len() * dictionary_len);
     for rows in runs {

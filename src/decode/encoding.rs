@@ -6,7 +6,7 @@ use millpond_base::record::Text;
 /// The text encoding of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TextEncoding {
-    /// UTF-8 or a single-byte encoding, decided for each line.
+    /// UTF-8 or Windows-1252. The choice between them is made separately for each line.
     Bytes,
     /// Little-endian UTF-16, as Windows writes it.
     Utf16Little,
@@ -46,8 +46,8 @@ const BINARY_FORMATS: [(&[u8], &str); 16] = [
 ];
 /// The number of leading bytes used to detect the encoding.
 pub const SNIFFED_BYTES: usize = 4 << 10;
-/// Text has at most one control character in this many leading bytes. Line endings, tabs, colour escapes and leading zero bytes do not
-/// count.
+/// A file counts as text if its start has at most one control character per this many bytes. Line endings, tabs, colour escapes and leading
+/// zero bytes do not count.
 const CONTROL_RATIO: usize = 20;
 
 /// Detects the encoding from the first bytes of a file.

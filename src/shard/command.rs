@@ -53,17 +53,17 @@ const ENCODING: u32 = 1;
 const PLAIN_SEAL_BYTES: usize = 12;
 const COMPACTING_SEAL_BYTES: usize = PLAIN_SEAL_BYTES + 16;
 const RESTORED: u32 = 1 << 31;
-/// The WAL version that supports every tag.
+/// The WAL format version that supports every kind of shard command.
 const ALL_TAGS_WAL_VERSION: u32 = 3;
 
-/// One part of one ingest request, addressed to one shard.
+/// A batch of one ingest request's records for one shard. A Raft entry can hold several.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubBatch {
     /// The request's idempotency key.
     pub key: IdempotencyKey,
     /// A hash of the request body. Reusing a key with a different body is a conflict.
     pub body: u64,
-    /// The number of this part among the request's parts for this shard, from 0.
+    /// The number of this batch among the request's batches for this shard, from 0.
     pub part: u32,
     /// True if the records come from a backup. Their streams were admitted once, though perhaps not all at the same time, so they bypass
     /// the stream limit and do not count as active.
@@ -78,34 +78,34 @@ pub struct SubBatch {
 pub enum Command {
     /// Stores records.
     Batch {
-        /// Shard time, in milliseconds since the Unix epoch.
+        /// The leader's clock when it proposed the command, in milliseconds since the Unix epoch.
         stamp: u64,
         subs: Vec<SubBatch>,
-        /// If true, a part that exceeds the tenant's stream limit is stored without the excess streams instead of being refused.
+        /// If true, a sub-batch that exceeds the tenant's stream limit is stored without the excess streams instead of being refused.
         allow_partial: bool,
     },
-    /// Cuts the head at this entry.
+    /// Makes every replica write its in-memory records up to this Raft entry to a segment.
     Seal {
-        /// Shard time, in milliseconds since the Unix epoch.
+        /// The leader's clock when it proposed the command, in milliseconds since the Unix epoch.
         stamp: u64,
-        /// The last entry that all responsive replicas had when the seal was proposed. Later entries stay in the Raft log for lagging
+        /// The last Raft entry that all responsive replicas had when the seal was proposed. Later entries stay in the Raft log for lagging
         /// replicas.
         hold: Index,
         /// The first and last offset of older segments to compact.
         compaction: Option<(Offset, Offset)>,
     },
-    /// Drops the expired records below an offset at which a seal cut the head.
+    /// Drops expired records for retention. Ignored if the range includes records that are not sealed yet.
     Drop {
-        /// Shard time, in milliseconds since the Unix epoch.
+        /// The leader's clock when it proposed the command, in milliseconds since the Unix epoch.
         stamp: u64,
         /// The first offset to keep.
         below: Offset,
     },
     /// Evicts the oldest idempotency keys.
     EvictKeys {
-        /// Shard time, in milliseconds since the Unix epoch.
+        /// The leader's clock when it proposed the command, in milliseconds since the Unix epoch.
         stamp: u64,
-        /// The number of keys to keep.
+        /// The number of newest idempotency keys to keep.
         keep: u64,
     },
 }
@@ -116,7 +116,7 @@ impl Command {
     /// The size of a batch command without its sub-batches.
     pub const BATCH_OVERHEAD: usize = HEADER_BYTES + 4;
 
-    /// Encodes an unstamped batch command.
+    /// Encodes a command that stores records. The leader fills in its timestamp later.
     ///
     /// # Panics
     /// Panics if there are no sub-batches or more than `SUB_BATCHES_MAX`.
@@ -124,7 +124,7 @@ impl Command {
         Self::encode_subs(BATCH, subs)
     }
 
-    /// Like [`Command::encode_batch`], but lets a part be stored without the streams that exceed the tenant's limit.
+    /// Like [`Command::encode_batch`], but lets a sub-batch be stored without the streams that exceed the tenant's limit.
     pub fn encode_partial_batch(subs: &[SubBatch]) -> Bytes {
         let is_bounded = subs.iter().any(|sub| sub.streams_max.is_some());
         Self::encode_subs(if is_bounded { BATCH_WITH_LIMITS } else { BATCH_PARTIAL }, subs)
@@ -153,12 +153,13 @@ impl Command {
         finish(out)
     }
 
-    /// Encodes an unstamped seal command.
+    /// Encodes a command that writes the in-memory records to a segment. The leader fills in its timestamp later.
     pub fn encode_seal(hold: Index) -> Bytes {
         Self::encode_compacting_seal(hold, None)
     }
 
-    /// Encodes an unstamped seal command that optionally compacts the segments in an offset range.
+    /// Encodes a command that writes the in-memory records to a segment and optionally compacts the segments in an offset range. The leader
+    /// fills in its timestamp later.
     pub fn encode_compacting_seal(hold: Index, compaction: Option<(Offset, Offset)>) -> Bytes {
         let mut out = begin(SEAL, COMPACTING_SEAL_BYTES);
         out.extend_from_slice(&ENCODING.to_le_bytes());
@@ -170,27 +171,29 @@ impl Command {
         finish(out)
     }
 
-    /// Encodes an unstamped drop command.
+    /// Encodes a retention command that drops the records below an offset. The leader fills in its timestamp later.
     pub fn encode_drop(below: Offset) -> Bytes {
         let mut out = begin(DROP, 8);
         out.extend_from_slice(&below.0.to_le_bytes());
         finish(out)
     }
 
-    /// Encodes an unstamped command that evicts all but the newest `keep` idempotency keys.
+    /// Encodes a command that evicts all but the newest `keep` idempotency keys. The leader fills in its timestamp later.
     pub fn encode_evict_keys(keep: u64) -> Bytes {
         let mut out = begin(EVICT_KEYS, 8);
         out.extend_from_slice(&keep.to_le_bytes());
         finish(out)
     }
 
-    /// Returns the WAL version needed to store this payload, which locks out builds that would skip it.
+    /// Returns the WAL format version needed to store this command, which keeps older builds that would skip the command from opening the
+    /// WAL.
     pub fn wal_version(payload: &[u8]) -> u32 {
         let is_later = payload.get(1).is_some_and(|kind| *kind >= EVICT_KEYS);
         if payload.first() == Some(&MAGIC) && is_later { ALL_TAGS_WAL_VERSION } else { 0 }
     }
 
-    /// Writes the leader's shard time, in milliseconds, into the payload. Does not copy the bytes unless they are shared.
+    /// Writes the leader's clock, in milliseconds since the Unix epoch, into an encoded command. Does not copy the bytes unless they are
+    /// shared.
     ///
     /// # Panics
     /// Panics if the payload is shorter than a header.
@@ -200,7 +203,7 @@ impl Command {
         bytes.into()
     }
 
-    /// Returns the raw bytes of lines and metadata that the payload would add to the head, according to its unverified headers.
+    /// Returns the uncompressed size of the lines and metadata in an encoded command, according to its unverified headers.
     pub fn raw_bytes(payload: &[u8]) -> u64 {
         let (mut at, mut all) = (HEADER_BYTES + 4, 0_u64);
         let Some(kind @ &(BATCH | BATCH_PARTIAL | BATCH_WITH_LIMITS)) = payload.get(1) else { return 0 };
@@ -213,8 +216,8 @@ impl Command {
         all
     }
 
-    /// Fails if the payload is an intact command with an unknown tag. Such an entry stops every replica that applies it, so a leader
-    /// must check this before it proposes a payload. For a known tag, only the header is read.
+    /// Fails if the payload has a valid checksum but is a kind of command that this build does not know. Such an entry stops every replica
+    /// that applies it, so a leader must check this before it proposes a payload. For a known kind, only the header is read.
     pub fn check_tag(payload: &[u8]) -> Result<(), ShardError> {
         let Some(header @ [MAGIC, tag, ..]) = payload.first_chunk::<HEADER_BYTES>() else { return Ok(()) };
         if KINDS.contains(tag) || u32::from_le_bytes(field(header, 4)) != checksum(payload) {

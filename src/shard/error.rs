@@ -10,7 +10,7 @@ pub enum ShardError {
     /// An entry's payload is not a valid command.
     #[error("malformed shard command: invalid {part}")]
     Malformed {
-        /// The invalid field.
+        /// The part of the command that is invalid, such as "header" or "checksum".
         part: &'static str,
     },
     /// An entry has a valid checksum and a command tag that this build does not know. Skipping it would make replicas diverge.
@@ -22,10 +22,10 @@ pub enum ShardError {
     /// A snapshot has valid checksums but invalid contents.
     #[error("snapshot is malformed: {part}")]
     Snapshot {
-        /// The invalid section.
+        /// The section of the snapshot that is invalid.
         part: &'static str,
     },
-    /// A batch in the head cannot be decoded.
+    /// A batch of unsealed records in memory cannot be decoded.
     #[error("{shard}: batch at offset {offset} is damaged: {source}")]
     Damaged {
         shard: ShardId,
@@ -36,20 +36,20 @@ pub enum ShardError {
     /// A sealed block cannot be decoded or is inconsistent.
     #[error("{shard}: cannot decode a sealed block: {source}")]
     Unreadable { shard: ShardId, source: BlockError },
-    /// Sealed blocks do not decode to the applied records. The Raft log must not be trimmed.
+    /// A newly written segment does not decode to the records it was built from. The Raft log must not be trimmed.
     #[error(
         "{shard}: segment verification failed: found {found_rows} records with digest {found:032x}, expected {rows} with digest \
          {expected:032x}"
     )]
     VerificationFailed {
         shard: ShardId,
-        /// The expected number of records.
+        /// The number of records that the segment should contain.
         rows: u64,
-        /// The expected digest.
+        /// The hash of the records that the segment should contain.
         expected: u128,
         /// The number of records decoded.
         found_rows: u64,
-        /// The digest of the decoded records.
+        /// The hash of the records that were decoded from the segment.
         found: u128,
     },
 }

@@ -20,14 +20,14 @@ use millpond_block::l0::{self, L0Batch};
 use millpond_block::records::RecordReader;
 use millpond_block::rows::{Projection, Rows, Stream, Summary};
 
-/// A batch in the head, with its first offset and entry index.
+/// A batch of records that is held in memory until it is sealed, with its first offset and the index of its Raft entry.
 #[derive(Clone, Debug)]
 pub struct HeadBatch {
     base: Offset,
     index: Index,
     time: u64,
     l0: L0Batch,
-    /// A filter of the ids in the lines, built on the first id lookup.
+    /// A Bloom filter of the IDs, such as trace IDs, in the batch's lines. Built on the first search for an ID.
     ids: OnceLock<IdFilter>,
 }
 
@@ -36,17 +36,17 @@ impl HeadBatch {
         Self { base, index, time, l0, ids: OnceLock::new() }
     }
 
-    /// Returns the offset of its first record.
+    /// Returns the offset of the batch's first record.
     pub fn base(&self) -> Offset {
         self.base
     }
 
-    /// Returns the offset after its last record.
+    /// Returns the offset after the batch's last record.
     pub(super) fn end(&self) -> Offset {
         Offset(self.base.0 + u64::from(self.l0.len()))
     }
 
-    /// Returns the index of its entry. For a joined batch, this is the last entry.
+    /// Returns the index of the Raft entry that added the batch. If it was merged from several small batches, this is the last entry.
     pub fn index(&self) -> Index {
         self.index
     }
@@ -55,12 +55,13 @@ impl HeadBatch {
         self.l0.summary(self.base.0)
     }
 
-    /// Returns its distinct streams.
+    /// Returns the batch's distinct streams.
     pub fn streams(&self) -> &[Stream] {
         self.l0.streams()
     }
 
-    /// Returns false if the lines certainly do not contain all of these ids. The first call scans all lines to build the filter.
+    /// Returns false if the batch's lines certainly do not contain all of these IDs. The first call scans all lines to build a Bloom
+    /// filter.
     pub fn may_contain(&self, ids: &IdMinimizers) -> Result<bool, BlockError> {
         let filter = match self.ids.get() {
             Some(filter) => filter,
@@ -72,24 +73,24 @@ impl HeadBatch {
         ids.may_be_in(filter, filter.len())
     }
 
-    /// Returns its records, with each column decoded lazily.
+    /// Returns the batch's records, with each column decoded lazily.
     pub fn records(&self) -> Result<RecordReader, BlockError> {
         self.l0.records(self.base.0)
     }
 
-    /// Returns its memory use in bytes.
+    /// Returns the batch's memory use in bytes.
     pub fn memory(&self) -> u64 {
         size_of::<Self>() as u64 + self.l0.memory()
     }
 
-    /// Returns true if the batch is small enough to join: it uses at most `bytes_max` bytes, and the joined batch stays within the size
-    /// limits.
+    /// Returns true if the batch is small enough to merge with its neighbours: it uses at most `bytes_max` bytes, and the merged batch
+    /// stays within the size limits.
     fn is_small(&self, bytes_max: u64) -> bool {
         let (raw, rows) = (self.summary().raw_bytes, self.l0.len() as usize);
         self.memory() <= bytes_max && raw <= JOINED_RAW_BYTES_MAX && rows <= BATCH_ROWS_MAX / JOINED_BATCHES
     }
 
-    /// Decodes its records in offset order.
+    /// Decodes the batch's records in offset order.
     pub fn rows(&self, projection: Projection) -> Result<Rows, BlockError> {
         self.l0.rows(self.base.0, projection)
     }
@@ -109,7 +110,7 @@ fn rows(batches: &[Arc<HeadBatch>]) -> usize {
     batches.iter().map(|batch| batch.l0.len() as usize).sum()
 }
 
-/// The size of a set of batches.
+/// The uncompressed and in-memory size of records that are not in a segment yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HeadSize {
     /// Uncompressed bytes of lines and metadata.
@@ -137,11 +138,11 @@ impl HeadSize {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Head {
     chunks: VecDeque<Chunk>,
-    /// The number of chunks at the end that no seal has cut.
+    /// The number of chunks at the end whose records are not yet being written to a segment.
     unsealed: usize,
     all: HeadSize,
     unsealed_size: HeadSize,
-    /// The last entry whose batch was joined. Payloads through it are no longer needed in memory.
+    /// The last Raft entry whose batch was copied into a merged batch. Payloads up to it are no longer needed in memory.
     joined: Index,
 }
 
@@ -192,12 +193,13 @@ impl Head {
         }
     }
 
-    /// Returns the last entry that the Raft log may evict from memory. Each batch through it was joined or is too large to join.
+    /// Returns the last entry that the Raft log may evict from memory. Each batch up to it was copied into a merged batch or is too large
+    /// to merge.
     pub(super) fn joined(&self) -> Index {
         self.joined
     }
 
-    /// Closes the current chunk and returns the batches since the previous cut, in order.
+    /// Returns the batches added since the previous seal, in order, for writing to a segment. Later batches start a new chunk.
     pub(super) fn cut(&mut self) -> HeadView {
         let from = if mutant!(SealCutElsewhere) { 0 } else { self.chunks.len() - self.unsealed };
         (self.unsealed, self.unsealed_size) = (0, HeadSize::default());
@@ -230,7 +232,7 @@ impl Head {
     }
 }
 
-/// An immutable view of the head. Cheap to clone.
+/// An immutable view of a shard's records that are not in a segment yet. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct HeadView {
     chunks: Vec<Chunk>,

@@ -16,7 +16,7 @@ use super::ShardError;
 
 const ENTRY_BYTES: usize = 44;
 
-/// The entry for one stored part.
+/// Records that one batch of a request was stored under an idempotency key, so that a retry can be recognized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct KeyEntry {
     pub(super) key: IdempotencyKey,
@@ -51,12 +51,12 @@ impl KeyEntry {
 #[derive(Clone, Debug, Default)]
 pub(super) struct IdempotencyKeys {
     list: KeyList,
-    /// The number of entries evicted so far, which is the sequence number of the oldest entry.
+    /// The number of idempotency keys evicted so far, which is also the sequence number of the oldest remaining one.
     evicted: u64,
     table: KeyTable,
 }
 
-/// The list of entries, oldest first. Cheap to clone.
+/// A shard's idempotency key entries, oldest first. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KeyList {
     /// Full chunks of `KEYS_PER_CHUNK` entries.
@@ -120,8 +120,8 @@ impl KeyList {
     }
 }
 
-/// A hash table with linear probing that indexes the list. A slot holds an entry's sequence number plus 1, or 0 if it is empty. A map that
-/// stored the keys would use five times as much memory.
+/// A hash table with linear probing that indexes the list of idempotency keys. A slot holds an entry's sequence number plus 1, or 0 if it
+/// is empty. A map that stored the keys would use five times as much memory.
 #[derive(Clone, Debug, Default)]
 struct KeyTable {
     /// The length is a power of two, and at most three quarters of the slots are used.
@@ -129,7 +129,7 @@ struct KeyTable {
     taken: usize,
 }
 
-/// Sequence numbers in the table wrap around at this value, which is far above the key limit.
+/// The sequence numbers of idempotency keys wrap around at this value in the hash table. It is far above the key limit.
 const SEQUENCE_MODULUS: u64 = 1 << 31;
 
 fn number(sequence: u64) -> u32 {
@@ -188,7 +188,7 @@ impl IdempotencyKeys {
         (held * ENTRY_BYTES + self.table.slots.len() * size_of::<u32>()) as u64
     }
 
-    /// Returns the body hash that a key was used with, if any of its parts is known.
+    /// Returns the hash of the request body that an idempotency key was used with, or `None` if the key is unknown.
     pub(super) fn body(&self, key: IdempotencyKey) -> Option<u64> {
         self.find(|known| known.key == key, key).map(|(_, known)| known.body)
     }
@@ -218,7 +218,7 @@ impl IdempotencyKeys {
         known.expect("every table slot refers to a list entry")
     }
 
-    /// Adds a new part, and evicts the oldest entries over `bound`.
+    /// Adds the idempotency key entry of a newly stored batch, then evicts the oldest entries until at most `bound` remain.
     pub(super) fn insert(&mut self, entry: &KeyEntry, bound: usize) {
         let is_new = self.get(entry.key, entry.part).is_none() || mutant!(KeyWithoutPart);
         assert!(is_new, "part {} of a request was stored twice", entry.part);
@@ -253,7 +253,7 @@ impl IdempotencyKeys {
         }
     }
 
-    /// Evicts the entries that are older than this shard time.
+    /// Evicts the idempotency keys stored before `time`, in milliseconds since the Unix epoch by the leader's clock.
     pub(super) fn evict_before(&mut self, time: u64) {
         while self.list.get(0).is_some_and(|oldest| oldest.time < time) {
             self.evict_oldest();

@@ -37,9 +37,10 @@ pub use seal::{SealJob, SealedBlock, VerifiedDigest};
 /// Limits on a shard's state. They must be equal on all replicas, or the replicas diverge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardOptions {
-    /// The maximum number of idempotency keys, counting each part of a request. The oldest are evicted first.
+    /// The maximum number of idempotency keys. A request that is split into several batches counts once per batch. The oldest are evicted
+    /// first.
     pub keys: usize,
-    /// How long an idempotency key is kept, in milliseconds of shard time.
+    /// How long an idempotency key is kept, in milliseconds, measured by the leader's timestamps on Raft entries.
     pub key_ttl: u64,
     /// The maximum number of active streams per tenant.
     pub streams_per_tenant: usize,
@@ -65,9 +66,9 @@ impl Default for ShardOptions {
 pub enum ShardApplyResult {
     /// A batch was applied. Has one result per sub-batch, in order.
     Batch(Vec<SubBatchResult>),
-    /// The head was cut. Everything through this entry must be written as a segment and a snapshot.
+    /// A seal command was applied. The records up to this entry must be written to a segment, followed by a snapshot.
     Seal(Arc<SealJob>),
-    /// A drop command was applied, whether or not it dropped anything.
+    /// A retention command was applied, whether or not it dropped any records.
     Dropped,
     /// A leader's empty first entry, or an eviction of idempotency keys.
     Nothing,
@@ -75,12 +76,12 @@ pub enum ShardApplyResult {
     Malformed,
 }
 
-/// The result of one sub-batch, with the key and part that identify it.
+/// The result of applying one batch of an ingest request, with the idempotency key and batch number that identify it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubBatchResult {
     /// The request's idempotency key.
     pub key: IdempotencyKey,
-    /// The number of the request's part within this shard.
+    /// The number of this batch among the request's batches for this shard, from 0.
     pub part: u32,
     pub outcome: SubBatchOutcome,
 }
@@ -88,22 +89,22 @@ pub struct SubBatchResult {
 /// Whether a sub-batch was stored, and if not, why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SubBatchOutcome {
-    /// The records were added to the head.
+    /// The records were stored in the shard.
     Stored {
         first: Offset,
         /// The number of records. Their offsets are contiguous.
         rows: u32,
     },
-    /// The part is a duplicate and was not stored again.
+    /// The batch is a duplicate and was not stored again.
     Known {
-        /// The first offset of the original.
+        /// The offset at which the batch's first record was originally stored.
         first: Offset,
     },
-    /// The key was already used with a different request body.
+    /// The idempotency key was already used with a different request body.
     Conflict,
-    /// The preceding part is unknown, so the whole request must be resent.
+    /// The shard has no record of the request's preceding batch, so the whole request must be resent.
     Gap,
-    /// The part would exceed the tenant's stream limit and was refused entirely.
+    /// The batch would exceed the tenant's stream limit and was refused entirely.
     TooManyStreams,
     /// The bytes are not a valid batch.
     Malformed,
@@ -114,14 +115,14 @@ pub enum SubBatchOutcome {
         rows: u32,
         refused: RefusedStreams,
     },
-    /// The part is a duplicate of one that was partially stored, and was not stored again.
+    /// The batch is a duplicate of one that was partially stored, and was not stored again.
     KnownInPart {
-        /// The first offset of the original.
+        /// The offset at which the batch's first record was originally stored.
         first: Offset,
     },
 }
 
-/// The streams and records of a part that were refused because of the stream limit.
+/// The streams and records of a batch that were refused because of the tenant's stream limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefusedStreams {
     pub streams: u32,
@@ -140,10 +141,11 @@ impl RefusedStreams {
     }
 }
 
-/// A flag in an idempotency key's offset that marks a partially stored part. Real offsets never reach this bit.
+/// A flag bit in the offset kept with an idempotency key. It marks a batch that was only partially stored because of the stream limit. Real
+/// offsets never reach this bit.
 const PARTIAL_FLAG: u64 = 1 << 63;
 
-/// Checks that retention has dropped only records that a seal has cut, and that seals have cut only existing records.
+/// Asserts `first <= cut <= next`: retention has dropped only sealed records, and only existing records have been sealed.
 fn assert_offsets_ordered(shard: ShardId, first: Offset, cut: Offset, next: Offset) {
     if mutant!(OffsetsReused) {
         return;
@@ -160,10 +162,10 @@ pub struct Shard {
     applied: Position,
     /// Retention has dropped every record below this offset.
     first_offset: Offset,
-    /// The offset at which the last seal cut the head. Records below it are in a segment or are being written to one.
+    /// The first offset after the last seal. Records below it are in a segment or are being written to one.
     cut_offset: Offset,
     next_offset: Offset,
-    /// Shard time, in milliseconds since the Unix epoch.
+    /// The latest leader timestamp in the applied commands, in milliseconds since the Unix epoch. It is the same on all replicas.
     time: u64,
     keys: IdempotencyKeys,
     streams: ActiveStreams,
@@ -257,8 +259,8 @@ impl Shard {
         }
     }
 
-    /// Drops the records below an offset, if a seal has cut them. This does not depend on whether their segment is registered yet, so
-    /// replicas that finish sealing at different times still agree. The first offset never decreases.
+    /// Drops the records below an offset, if they are all covered by applied seal commands. This does not depend on whether their segment
+    /// is written yet, so replicas that finish sealing at different times still agree. The first offset never decreases.
     fn drop_below(&mut self, below: Offset) {
         if below <= self.cut_offset {
             self.first_offset = self.first_offset.max(below);
@@ -308,7 +310,7 @@ impl Shard {
         SubBatchOutcome::StoredInPart { first, rows, refused }
     }
 
-    /// Adds a part's records to the head and records its idempotency key. Returns the first offset and the number of records.
+    /// Adds a batch's records to the in-memory head and remembers its idempotency key. Returns the first offset and the number of records.
     fn store(&mut self, index: Index, sub: &SubBatch, l0: L0Batch, mark: u64) -> (Offset, u32) {
         let (first, rows) = (self.next_offset, l0.len());
         self.next_offset = Offset(first.0 + u64::from(rows));
@@ -321,8 +323,8 @@ impl Shard {
         (first, rows)
     }
 
-    /// Cuts the head. The compaction is skipped if retention has dropped part of its range since it was proposed, because its output would
-    /// bring those records back.
+    /// Applies a seal command: returns a job that writes the unsealed records to a segment. The requested compaction is skipped if
+    /// retention has dropped part of its range since it was proposed, because its output would bring those records back.
     fn cut(&mut self, hold: Index, merge: Option<(Offset, Offset)>) -> SealJob {
         let compaction = merge.filter(|(from, to)| *from >= self.first_offset && *to < self.cut_offset);
         let batches = self.head.cut();
@@ -379,32 +381,32 @@ impl Shard {
         self.next_offset
     }
 
-    /// Returns shard time, in milliseconds since the Unix epoch.
+    /// Returns the latest leader timestamp in the applied commands, in milliseconds since the Unix epoch.
     pub fn shard_time(&self) -> u64 {
         self.time
     }
 
-    /// Returns the size of the head, including batches that are being sealed.
+    /// Returns the size of the records held in memory, including those that are being written to a segment.
     pub fn head(&self) -> HeadSize {
         self.head.all()
     }
 
-    /// Returns the size of the batches that no seal has cut yet.
+    /// Returns the size of the in-memory records that are not yet being written to a segment.
     pub fn unsealed(&self) -> HeadSize {
         self.head.unsealed_size()
     }
 
-    /// Returns the last entry whose payload the head no longer references. The Raft log may evict it from memory.
+    /// Returns the last Raft entry whose payload the shard no longer references. The Raft log may evict entries up to it from memory.
     pub fn evictable_through(&self) -> Index {
         self.head.joined()
     }
 
-    /// Returns the shard time of the oldest batch that no seal has cut yet, in milliseconds since the Unix epoch.
+    /// Returns the leader's timestamp on the oldest unsealed batch, in milliseconds since the Unix epoch.
     pub fn unsealed_since(&self) -> Option<u64> {
         self.head.unsealed_since()
     }
 
-    /// Returns the age of the oldest batch that no seal has cut yet, in milliseconds of shard time, or 0 if there is none.
+    /// Returns the age of the oldest unsealed batch in milliseconds, as of the last applied command, or 0 if there is none.
     pub fn head_age(&self) -> u64 {
         self.unsealed_since().map_or(0, |since| self.time.saturating_sub(since))
     }
@@ -414,17 +416,17 @@ impl Shard {
         self.keys.memory()
     }
 
-    /// Returns the number of idempotency keys, counting each part.
+    /// Returns the number of idempotency keys. A request that was split into several batches counts once per batch.
     pub fn keys(&self) -> usize {
         self.keys.len()
     }
 
-    /// Returns an immutable view of the head.
+    /// Returns an immutable view of the records that are not in a segment yet.
     pub fn view(&self) -> HeadView {
         self.head.view()
     }
 
-    /// Removes the batches through this seal entry from the head. Call it once their segment is registered.
+    /// Frees the in-memory records covered by the seal at Raft index `through`. Call it once queries are served from their segment.
     pub fn release_sealed(&mut self, through: Index) {
         assert!(through <= self.applied.index, "{}: the seal at entry {through} was never applied", self.id);
         self.head.release_sealed(through);

@@ -29,36 +29,38 @@ use millpond_base::mutant;
 
 use millpond_base::{compaction, limits, retention};
 
-/// Settings that are fixed while a replica runs.
+/// A replica's sealing, compaction and retention settings. They do not change while it runs.
 #[derive(Clone, Debug)]
 pub struct LifecycleOptions {
     /// False for the metadata group, which has snapshots but no segments.
     pub has_records: bool,
-    /// A head older than this is sealed regardless of its size, so that a quiet shard does not keep its Raft log forever.
+    /// In-memory records are sealed once the oldest is this old, regardless of their size, so that a quiet shard does not keep its Raft log
+    /// forever.
     pub head_age_max: Duration,
-    /// A head is idle after this long without a new record.
+    /// A shard counts as idle after this long without a new record.
     pub idle_after: Duration,
-    /// An idle head with at least this many raw bytes is sealed.
+    /// An idle shard is sealed if its in-memory records have at least this many uncompressed bytes.
     pub idle_bytes_min: u64,
     pub retention: Arc<retention::RetentionPolicy>,
     pub compaction: compaction::CompactionPolicy,
 }
 
-/// Read-only access to the replica and its node. It is a trait so that costly values are computed only if a decision needs them.
+/// The replica and node state that sealing, compaction and retention decisions read. It is a trait so that costly values are computed only
+/// if a decision needs them.
 pub trait LifecycleContext {
     /// Returns the monotonic time since the replica started.
     fn uptime(&self) -> Duration;
     /// Returns the wall-clock time, in nanoseconds since the Unix epoch.
     fn wall_clock(&self) -> i64;
-    /// Returns `None` until the snapshot and the Raft log are loaded.
+    /// Returns the replica's role and its applied and sealed positions, or `None` until the snapshot and the Raft log are loaded.
     fn progress(&self) -> Option<ReplicaProgress>;
     /// Returns the lowest match index of the responsive followers, if there are any.
     fn slowest_follower(&self) -> Option<Index>;
-    /// Returns the registered segments in offset order, including expired ones that the newest snapshot still lists.
+    /// Returns the replica's segments in offset order, including expired ones that the newest snapshot still lists.
     fn segments(&self) -> Vec<SegmentStatus>;
     /// Returns true if every node with a replica of the shard has disk space for a compaction, and no such peer is stopping.
     fn has_disk_space(&self) -> bool;
-    /// Returns true if the heads on any of those nodes are short of memory.
+    /// Returns true if any node with a replica of the shard is short of memory for unsealed records.
     fn has_memory_pressure(&self) -> bool;
     /// Returns true if the replica is fetching a snapshot or waiting to fetch one.
     fn needs_snapshot_transfer(&self) -> bool;
@@ -80,15 +82,15 @@ pub struct ReplicaProgress {
     /// The lowest offset that retention has not dropped.
     pub first_offset: Offset,
     pub next_offset: Offset,
-    /// Milliseconds since the Unix epoch.
+    /// The latest leader timestamp in the applied commands, in milliseconds since the Unix epoch.
     pub shard_time: u64,
-    /// Raw bytes of the records that no seal has cut yet.
+    /// The uncompressed size of the in-memory records that are not yet being written to a segment.
     pub unsealed_bytes: u64,
-    /// The shard time of the oldest of those records.
+    /// The leader's timestamp on the oldest unsealed batch, in milliseconds since the Unix epoch.
     pub unsealed_since: Option<u64>,
 }
 
-/// A registered segment.
+/// One of a replica's segments, and whether its file is readable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentStatus {
     pub meta: SegmentMeta,
@@ -96,10 +98,10 @@ pub struct SegmentStatus {
     pub readable: bool,
 }
 
-/// The step that an applied seal performs next.
+/// The next step in carrying out a seal command, which writes in-memory records to a segment and then takes a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SealStage {
-    /// The sealer writes the head as a segment.
+    /// The sealer actor writes the in-memory records to a segment.
     Segment,
     /// The sealer compacts older segments into one.
     Compaction,
@@ -113,14 +115,14 @@ pub enum CompactionOutcome {
     Compacted,
     /// The input segment that contains this offset is damaged.
     Damaged(Offset),
-    /// It failed for another reason, such as a full disk.
+    /// The compaction failed for a reason other than a damaged input, such as a full disk.
     Failed,
 }
 
 /// An input to [`Lifecycle::step`]. `through` identifies a seal by the index of its entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The periodic check of whether the head should be sealed. `tick` counts the replica's ticks.
+    /// A periodic check of whether the in-memory records should be written to a segment. `tick` counts the replica's ticks.
     SealCheck { tick: u64 },
     /// The periodic check for expired segments.
     RetentionCheck { tick: u64 },
@@ -128,9 +130,9 @@ pub enum Event {
     KeyCheck { tick: u64 },
     /// The node requests a seal. With `force_trim` the WAL is full, so the next trim does not wait for slow followers.
     SealRequested { force_trim: bool },
-    /// The response to [`Effect::AcquireCompactionSlot`].
+    /// Whether the replica got the node's permit to compact the offsets in `range`. The response to [`Effect::AcquireCompactionSlot`].
     CompactionSlot { range: (Offset, Offset), acquired: bool },
-    /// The response to [`Effect::ProposeSeal`].
+    /// The seal command is being proposed to Raft, and `ticket` identifies the proposal. The response to [`Effect::ProposeSeal`].
     SealProposed { ticket: u64 },
     /// A proposal of any kind was refused or abandoned.
     ProposalFailed { ticket: u64 },
@@ -138,13 +140,13 @@ pub enum Event {
     SealApplied { through: Index, hold: Index, compacts: bool },
     /// An entry of the metadata group was applied.
     MetadataApplied,
-    /// The oldest seal may be sent to a worker: a snapshot transfer ended, or this is the response to [`Effect::Resume`].
+    /// Work on the oldest pending seal may continue: a snapshot transfer ended, or this is the response to [`Effect::Resume`].
     Resumed,
-    /// The worker for [`Effect::Dispatch`] is not running. It sends [`Event::WorkerStarted`] when it starts.
+    /// The oldest pending seal could not be sent to its worker, which is not running. [`Event::WorkerStarted`] follows when it starts.
     DispatchFailed,
-    /// The worker for this stage started or restarted, and has no job.
+    /// The worker actor for this stage of sealing started or restarted, and has no job.
     WorkerStarted(SealStage),
-    /// The delay of [`Effect::RetryLater`] has passed.
+    /// It is time to retry a failed segment or snapshot write, as scheduled by [`Effect::RetryLater`].
     RetryDue,
     /// The segment is durable. `compact` is true if the seal requests a compaction and its inputs are available.
     SegmentWritten { through: Index, compact: bool },
@@ -159,9 +161,9 @@ pub enum Event {
 /// An action for the replica actor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Try to take the node's compaction slot, and respond with [`Event::CompactionSlot`].
+    /// Try to take the node's permit to run a compaction, and respond with [`Event::CompactionSlot`].
     AcquireCompactionSlot { range: (Offset, Offset) },
-    /// Give the compaction slot back to the node.
+    /// Return the node's compaction permit, so that another shard can compact.
     ReleaseCompactionSlot,
     /// Respond with [`Event::SealProposed`], then propose the seal.
     ProposeSeal { hold: Index, compaction: Option<(Offset, Offset)> },
@@ -169,16 +171,16 @@ pub enum Effect {
     ProposeDrop { below: Offset },
     /// Propose to evict all but the newest `keep` idempotency keys.
     ProposeKeyEviction { keep: u64 },
-    /// Queue the metadata group's current state as a seal.
+    /// Capture the metadata group's current state and queue it to be written as a snapshot.
     CaptureMetadata,
-    /// Send the oldest seal to the worker for this stage.
+    /// Send the oldest pending seal to the worker actor that performs this stage.
     Dispatch(SealStage),
     /// Start a waiting snapshot transfer if no worker is busy, then respond with [`Event::Resumed`]. The dispatch is a separate
     /// step because the Raft effects before this one can apply entries or request a transfer.
     Resume,
     /// Exclude the segment that contains this offset from compaction until it is repaired.
     MarkUnreadable(Offset),
-    /// Serve the oldest seal's segments, remove its records from the head, and remove it from the queue.
+    /// Complete the oldest pending seal: serve queries from its segments, free its records from memory, and remove it from the queue.
     Register { through: Index },
     /// Notify Raft that a snapshot through this entry is durable.
     ReportSnapshot { through: Index },
@@ -205,18 +207,18 @@ struct PendingSeal {
     dispatched: bool,
 }
 
-/// The seal, compaction and retention state of one replica.
+/// The state machine that decides when one replica seals, compacts, trims its Raft log and drops expired segments.
 #[derive(Clone, Debug)]
 pub struct Lifecycle {
     options: LifecycleOptions,
-    /// In log order. Only the first one is being processed.
+    /// Seals that are applied but not yet durable, in log order. Only the first is being processed.
     seals: VecDeque<PendingSeal>,
-    /// The ticket of this leader's seal that is proposed and not yet applied.
+    /// The proposal ID of the seal command that this leader has proposed and not yet applied.
     proposed: Option<u64>,
     holds_compaction_slot: bool,
     /// After a failed compaction, the uptime before which no other is proposed.
     compact_after: Duration,
-    /// The end of the head, and the uptime at which the leader first saw it there.
+    /// The shard's next offset when it last changed, and the uptime at that point. Used to detect an idle shard.
     last_growth: (Offset, Duration),
     force_trim: bool,
 }
@@ -292,7 +294,8 @@ impl Lifecycle {
         self.proposed.is_some() || !self.seals.is_empty()
     }
 
-    /// Requests a seal if the head is old, if it is large and idle, or if it is small, grows slowly and a compaction is due.
+    /// Requests a seal if the in-memory records are old, if they are large and the shard is idle, or if they are small, grow slowly and a
+    /// compaction is due.
     fn check_seal(&mut self, tick: u64, context: &dyn LifecycleContext, out: &mut Vec<Effect>) {
         if !self.is_sealing() && std::mem::take(&mut self.holds_compaction_slot) {
             out.push(Effect::ReleaseCompactionSlot);
@@ -329,7 +332,7 @@ impl Lifecycle {
         }
     }
 
-    /// Returns the range that a seal proposed now should compact.
+    /// Returns the offset range of the segments that a seal proposed now should compact, if any.
     fn due_compaction(&self, progress: &ReplicaProgress, context: &dyn LifecycleContext) -> Option<(Offset, Offset)> {
         if !progress.applied_current_term || context.uptime() < self.compact_after || !context.has_disk_space() {
             return None;
@@ -387,7 +390,8 @@ impl Lifecycle {
         self.seals.push_back(seal);
     }
 
-    /// Sends the oldest seal to its worker. It waits for a snapshot transfer, whose files the worker could overwrite.
+    /// Sends the oldest pending seal to its worker, unless a snapshot transfer is waiting or running, whose files the worker could
+    /// overwrite.
     fn dispatch(&mut self, context: &dyn LifecycleContext, out: &mut Vec<Effect>) {
         let ready = |seal: &&mut PendingSeal| !seal.dispatched && !context.needs_snapshot_transfer();
         if let Some(seal) = self.seals.front_mut().filter(ready) {
@@ -396,7 +400,8 @@ impl Lifecycle {
         }
     }
 
-    /// Marks the oldest seal as not dispatched. If `stage` is given, does so only if the seal is at that stage.
+    /// Marks the oldest pending seal as not sent to a worker, so that it is sent again. If `stage` is given, does so only if the seal is at
+    /// that stage.
     fn recall(&mut self, stage: Option<SealStage>) {
         if let Some(seal) = self.seals.front_mut().filter(|seal| stage.is_none_or(|stage| stage == seal.stage)) {
             seal.dispatched = false;
@@ -470,7 +475,7 @@ impl ReplicaProgress {
         policy.first_to_keep(live.iter().map(|segment| &segment.meta), milliseconds(now).max(self.shard_time))
     }
 
-    /// Returns true if dropped segments are still on disk and the head has no record that would trigger a seal.
+    /// Returns true if expired segments are still on disk and no new record will trigger a seal. Their files are deleted only by a seal.
     pub fn needs_seal_to_delete(&self, segments: &[SegmentStatus]) -> bool {
         segments.first().is_some_and(|oldest| oldest.meta.to < self.first_offset) && self.unsealed_since.is_none()
     }

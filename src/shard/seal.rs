@@ -21,7 +21,7 @@ use super::keys::KeyList;
 use super::streams::ActiveStreams;
 use super::{HeadView, ShardError};
 
-/// The records that a seal cut from the head, and the shard's state at that entry.
+/// The in-memory records that a seal command writes to a segment, and the shard's state at that Raft entry for the snapshot.
 #[derive(Clone, Debug)]
 pub struct SealJob {
     pub(super) hold: Index,
@@ -39,7 +39,7 @@ pub struct SealJob {
 /// One encoded block of a segment.
 #[derive(Clone, Debug)]
 pub struct SealedBlock {
-    /// The block in [`L1Block`] format.
+    /// The block's encoded bytes, which [`L1Block`] reads.
     pub bytes: Bytes,
     pub summary: Summary,
     /// The block's distinct streams, sorted.
@@ -49,7 +49,7 @@ pub struct SealedBlock {
 /// The digest and summary of blocks that passed verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VerifiedDigest {
-    /// The sum of the record digests. It is the same on every replica.
+    /// The sum of the hashes of all records. It is the same on every replica.
     pub digest: u128,
     /// The combined summary of all blocks.
     pub summary: Summary,
@@ -68,7 +68,7 @@ impl SealJob {
         self.shard
     }
 
-    /// Returns the position of the seal entry, which is the last entry that the job covers.
+    /// Returns the Raft index and term of the seal command, which is the last entry that the job covers.
     pub fn position(&self) -> Position {
         self.position
     }
@@ -169,7 +169,7 @@ impl SealJob {
         Ok(Some(VerifiedDigest { digest: sealed.sum, summary }))
     }
 
-    /// Returns the digest of the applied records, which [`SealJob::encode`] verifies its blocks against.
+    /// Returns the order-independent hash of the records to be sealed, which [`SealJob::encode`] verifies its blocks against.
     pub fn digest(&self) -> Result<u128, ShardError> {
         let mut applied = Digest::default();
         for batch in self.batches.iter() {
@@ -273,7 +273,7 @@ pub(super) fn check_span(
     Err(ShardError::Unreadable { shard, source: millpond_block::BlockError::Malformed { part: "offsets" } })
 }
 
-/// The head's records in segment order.
+/// References to the records being sealed, sorted by stream, timestamp and offset.
 struct SortedRows {
     streams: Vec<Stream>,
     row_refs: Vec<RowRef>,
@@ -310,7 +310,7 @@ impl SortedRows {
     }
 }
 
-/// A digest that does not depend on record order. It is a sum, so a duplicate record counts twice.
+/// A hash of a set of records that does not depend on their order. It is a sum, so a duplicate record counts twice.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Digest {
     pub(super) sum: u128,

@@ -56,7 +56,8 @@ impl ActiveStreams {
         true
     }
 
-    /// Admits streams individually after `admit` refused the set: all known streams, and new ones up to the limit.
+    /// Marks as many of these streams active as the tenant's limit allows: all known streams, and new ones up to the limit. Returns which
+    /// were accepted. Used after `admit` refused the whole set.
     pub(super) fn admit_each(&mut self, streams: &[Stream], time: u64, options: &ShardOptions) -> Vec<bool> {
         let admit = |stream: &Stream| {
             let Some(known) = self.tenants.get_mut(&stream.tenant) else { return false };

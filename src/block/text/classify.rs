@@ -1,4 +1,4 @@
-//! Classifies lines by only a few of their variables.
+//! Groups log lines by only a few of their variable parts. A *class* is a number that the caller assigns to lines it treats alike.
 //!
 //! The caller inspects one sample line per template and names the variables that can affect the class. For example, to extract a number
 //! from a JSON line, the other variables are irrelevant if the line is valid JSON for any of their values.
@@ -17,7 +17,8 @@ use super::groups::GroupVisitor;
 use super::read::TemplatedText;
 use super::tokenize::QUOTED;
 
-/// The character class that all values of a variable belong to. Each string class, from `Plain` on, includes the ones before it.
+/// The characters that can occur in the values of one variable part of a line template. From `Plain` on, each variant includes the ones
+/// before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CharClass {
     /// Digits without a leading zero, or "0".
@@ -32,61 +33,63 @@ pub enum CharClass {
     Quoted,
     /// Text without control characters, in which every quote is preceded by a backslash.
     Escaped,
-    /// Any text that does not close the quoted string.
+    /// Any text that can appear between double quotes without ending the string.
     Text,
 }
 
-/// A non-constant variable in a sample line.
+/// A part of a sample line that differs between the lines sharing its template.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VariableSpan {
-    /// Its byte range in the sample line.
+    /// The variable's byte range in the sample line.
     pub span: Range<usize>,
-    /// The character class of all its values.
+    /// The characters that can occur in the variable's values.
     pub kind: CharClass,
 }
 
-/// Assigns classes to lines.
+/// Groups log lines by their text. Each group is identified by a number of the implementor's choice, called its class.
 pub trait LineClassifier {
-    /// Given a sample line of a template, returns the indexes into `varying` of the variables that determine the class, or `None` if that
-    /// is unknown.
+    /// Given a sample line and its variable parts in `varying`, returns the indexes of the parts that determine which group such a line
+    /// belongs to, or `None` if that is unknown.
     fn relevant_variables(&mut self, line: &str, varying: &[VariableSpan]) -> Option<Vec<usize>>;
 
-    /// Returns the class of a line in the given stream, or `None` to skip it.
+    /// Returns the class (group number) of a line in the given stream, or `None` to skip the line.
     fn class(&mut self, stream: u32, line: &str) -> Option<u32>;
 
-    /// Returns a visitor that receives groups of similar lines instead. If there is one, the other methods are not called and no classes
-    /// are reported.
+    /// Returns a visitor if the caller wants whole groups of lines with a common pattern, instead of a class per line. The other methods
+    /// are then not called.
     fn group_visitor(&mut self) -> Option<&mut dyn GroupVisitor> {
         None
     }
 }
 
-/// The most dictionary code combinations whose classes are cached per template.
+/// The most combinations of dictionary-encoded variable values for which a line template's classifier results are cached in an array.
 const COMBINATIONS_MAX: usize = 1 << 10;
 
-/// How the lines of one template in one stream are classified.
+/// How lines that share a template and a stream are assigned to groups: by a few variables, or line by line.
 enum ClassifyStrategy<'a> {
     ByVariables(RelevantVariables<'a>),
     /// Each line is reconstructed and classified separately.
     PerLine,
 }
 
-/// Classifies a template's lines by their relevant variables, caching the results.
+/// Assigns a template's lines to groups by only the variables that affect the group, caching the result per combination of values.
 struct RelevantVariables<'a> {
-    /// A sample line.
+    /// One line with this template. Other lines are approximated by substituting their variable values into it.
     line: String,
-    /// The relevant variables and their spans in the sample line.
+    /// For each variable that affects the group, its span in the sample line and its values.
     variables: Vec<(Range<usize>, VariableValues<'a>)>,
-    /// If set, lines that contain a backslash must be classified separately.
+    /// If set, lines that contain a backslash bypass the cache and are passed to the classifier in full.
     unless_escaped: bool,
-    /// Cached classes by combination of dictionary codes. Used if all relevant variables have small dictionaries.
+    /// Cached classifier results, indexed by the combination of the variables' dictionary indexes. Empty unless all have small
+    /// dictionaries.
     by_codes: Vec<Option<Option<u32>>>,
-    /// Otherwise, cached classes by the concatenated values, each terminated by 0xff, which cannot occur in UTF-8.
+    /// Cached classifier results for when `by_codes` is empty. The key is the variables' values, each terminated by 0xff, which cannot
+    /// occur in UTF-8.
     by_values: BTreeMap<Vec<u8>, Option<u32>>,
 }
 
 impl RelevantVariables<'_> {
-    /// Returns the class of the line with this rank.
+    /// Returns the class (group number) of a line, calling `ask` on a cache miss. `rank` is the line's position among its template's lines.
     fn class(
         &mut self,
         rank: usize,
@@ -117,7 +120,7 @@ impl RelevantVariables<'_> {
         Ok(class)
     }
 
-    /// Returns the sample line with the relevant variables replaced by the values at this rank.
+    /// Returns the sample line, with the variables that affect grouping replaced by their values in the template's `rank`th line.
     fn line_of(&self, rank: usize) -> Result<Vec<u8>, BlockError> {
         let (mut line, mut from) = (Vec::with_capacity(self.line.len()), 0);
         for (span, values) in &self.variables {
@@ -131,7 +134,8 @@ impl RelevantVariables<'_> {
 }
 
 impl TemplatedText {
-    /// Calls `each`, in row order, with every range of consecutive rows that share a class. `runs` are the rows to classify, by stream.
+    /// Calls `each`, in row order, with every range of consecutive rows whose lines share a class (group number). `runs` holds pairs of
+    /// stream index and row range.
     pub(in super::super) fn classify(
         &self,
         runs: impl Iterator<Item = (u32, Range<u32>)>,
@@ -186,7 +190,7 @@ impl TemplatedText {
         Ok(escaped)
     }
 
-    /// Determines how to classify a template's lines, using the line with this rank as the sample.
+    /// Decides whether the lines of template number `kind` can be grouped by a few variables, using its `rank`th line as the sample.
     fn classify_strategy(
         &self,
         kind: usize,

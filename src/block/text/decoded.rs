@@ -12,13 +12,13 @@ use super::tokenize::{LineTokenizer, QUOTED};
 /// The fully decoded lines of one template. Long values are stored in a pool owned by the caller.
 #[derive(Debug)]
 pub(super) struct DecodedTemplate {
-    /// The template, followed by [`SLACK`] bytes of padding.
+    /// The template text, followed by [`SLACK`] bytes of padding so that fixed-size copies can read past its end.
     padded: Vec<u8>,
     /// The position of each variable in the template.
     positions: Vec<usize>,
     /// The length of each line.
     lengths: Vec<usize>,
-    /// The values in row-major order.
+    /// The variable values of all lines: those of the first line, then those of the second, and so on.
     values: Vec<PackedValue>,
 }
 
@@ -48,12 +48,12 @@ impl DecodedTemplate {
         &self.padded[..self.padded.len() - SLACK]
     }
 
-    /// Returns the values of the line with this rank.
+    /// Returns the variable values of the template's `rank`th line.
     fn values(&self, rank: usize) -> &[PackedValue] {
         &self.values[rank * self.positions.len()..][..self.positions.len()]
     }
 
-    /// Appends the line with this rank.
+    /// Reconstructs the template's `rank`th line and appends it to `out`.
     #[inline(never)]
     pub(super) fn write(&self, rank: usize, pool: &[u8], out: &mut Vec<u8>) {
         let (start, end) = (out.len(), out.len() + self.lengths[rank]);
@@ -94,7 +94,7 @@ impl LineInput<'_> {
 #[derive(Debug)]
 pub(in super::super) struct TokenizedLines {
     kinds: RowGrouping,
-    /// The raw lines, followed by the lines of each template.
+    /// Entry 0 holds the lines stored without a template. Each later entry holds the lines of one template.
     lines: Vec<TemplateLines>,
     pool: Vec<u8>,
 }

@@ -22,17 +22,17 @@ const FEW_ROWS: usize = 32;
 
 /// A line filter that can be evaluated on one line or on a whole template.
 pub trait LinePredicate {
-    /// Returns search strings that fully determine the result, if there are any. With `true`, a line passes if it contains any of them;
-    /// with `false`, if it contains none. The other methods are then not used for large selections.
+    /// If the filter is equivalent to a substring search, returns its search strings. With `true`, a line passes if it contains any of
+    /// them; with `false`, if it contains none. The other methods are then not used for large selections.
     fn exact_needles(&self) -> Option<(&Needles, bool)>;
 
-    /// Returns a literal that every match contains, and therefore every passing line.
+    /// Returns a substring that every line passing the filter must contain, if there is one.
     fn required_literal(&self) -> Option<&Finder<'_>>;
 
-    /// Returns how many bytes on each side of the literal can affect a match, if that is bounded.
+    /// Returns how many bytes on each side of the filter's required substring can affect a match, if that is bounded.
     fn context_bytes(&self) -> Option<usize>;
 
-    /// Returns true if the line passes.
+    /// Returns true if the line passes the filter.
     fn matches_line(&self, line: &[u8]) -> bool;
 
     /// Returns `Some(true)` if every line with this template passes, `Some(false)` if none does, and `None` if it depends on the variables.
@@ -44,14 +44,14 @@ pub trait LinePredicate {
 #[derive(Clone, Debug, Default)]
 struct TemplateHits {
     coverage: HitCoverage,
-    /// For each row, whether its variables match. Empty if none do.
+    /// For each line of the template, whether its variable values match the search. Empty if none do.
     rows: Vec<Hit>,
 }
 
 /// Which lines of a template match.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum HitCoverage {
-    /// Only the rows marked in `rows`. Those marked as possible matches must be reconstructed and checked.
+    /// Only the lines marked individually in `TemplateHits::rows`. Those marked as possible matches must be reconstructed and checked.
     #[default]
     Marked,
     /// Any line may match, so each must be reconstructed and checked.
@@ -64,7 +64,7 @@ impl TemplateHits {
         self.coverage == HitCoverage::Marked && self.rows.is_empty()
     }
 
-    /// Records hits, given by rank. `count` is the number of rows in the template.
+    /// Records search matches, each given by the line's position within its template. `count` is the template's number of lines.
     fn mark(&mut self, count: usize, hits: impl IntoIterator<Item = (usize, Hit)>) {
         for (rank, hit) in hits {
             self.rows.resize(count, Hit::No);
@@ -130,7 +130,7 @@ impl TemplatedText {
         }
     }
 
-    /// Like `retain`, for lines that contain any of several strings.
+    /// Keeps the rows whose line contains any of `needles`, or, if `holds` is false, those whose line contains none.
     pub(in super::super) fn retain_any(
         &self,
         needles: &Needles,
@@ -167,7 +167,8 @@ impl TemplatedText {
         self.keep(rows, &held, true, |line| check.matches_line(line))
     }
 
-    /// Refines the matches for a filter's literal by evaluating the filter on each template.
+    /// Refines `held`, the per-template results of searching for a filter's required substring, by evaluating the whole filter on each
+    /// template.
     fn apply_predicate_to_templates(
         &self,
         check: &dyn LinePredicate,
@@ -191,7 +192,8 @@ impl TemplatedText {
         held
     }
 
-    /// Returns a result in which every selected line must be checked. Templates without selected rows have no matches.
+    /// Returns per-template search results that mark every selected line as needing a check. Templates without selected rows have no
+    /// matches.
     fn unknown(&self, rows: &RowSelection) -> Result<Vec<TemplateHits>, BlockError> {
         let held = |is_asked| TemplateHits {
             coverage: if is_asked { HitCoverage::Unknown } else { HitCoverage::Marked },
@@ -200,8 +202,8 @@ impl TemplatedText {
         Ok(self.selected_templates(rows)?.into_iter().map(held).collect())
     }
 
-    /// Returns true if no variable is within reach of any occurrence of the filter's literal in the template. Such an occurrence makes
-    /// either all lines pass or none.
+    /// Returns true if, wherever the filter's required substring occurs in the template, no variable is close enough to affect the match.
+    /// Such an occurrence makes either all lines pass or none.
     fn is_literal_isolated(&self, template: &Template, check: &dyn LinePredicate) -> bool {
         let (Some(text), Some(reach)) = (check.required_literal(), check.context_bytes()) else { return false };
         let bytes = self.template(template);
@@ -212,8 +214,8 @@ impl TemplatedText {
         text.find_iter(bytes).all(is_apart)
     }
 
-    /// Searches the raw lines (entry 0) and each template (the following entries). If an occurrence alone is not enough for a match,
-    /// `verdict` evaluates each value that contains one.
+    /// Searches for `needles`. Returns one result for the lines without a template, followed by one per template. If given, `verdict`
+    /// decides whether a variable value that contains a search string is really a match.
     fn find_hits(
         &self,
         needles: &Needles,
@@ -222,7 +224,8 @@ impl TemplatedText {
     ) -> Result<Vec<TemplateHits>, BlockError> {
         let (mut held, request) =
             (vec![TemplateHits::default(); self.templates.len() + 1], self.selected_templates(rows)?);
-        // For an occurrence outside a value, the filter must see the whole line.
+        // With a filter, finding a search string in template text or a verbatim line is only a possible match. The whole line must be
+        // checked.
         let found = if verdict.is_some() { Hit::Maybe } else { Hit::Yes };
         if self.raw_rows > 0 && request[0] {
             let (ends, raw) = self.raw()?;
@@ -246,7 +249,7 @@ impl TemplatedText {
         Ok(held)
     }
 
-    /// Returns, for the raw lines and for each template, whether any selected row may belong to it.
+    /// Returns whether any selected row is stored without a template (entry 0), and whether any uses each template (the following entries).
     fn selected_templates(&self, rows: &RowSelection) -> Result<Vec<bool>, BlockError> {
         let are_all = rows.len() == self.rows() as usize;
         let mut request = vec![are_all; self.templates.len() + 1];
@@ -257,7 +260,7 @@ impl TemplatedText {
         Ok(request)
     }
 
-    /// Flattens the results into one entry per line, ordered by template. Also returns each template's start index.
+    /// Flattens per-template search results into one entry per line, ordered by template. Also returns each template's start index.
     fn hits(&self, held: &[TemplateHits]) -> (Vec<Hit>, Vec<usize>) {
         let (mut hits, mut starts) = (Vec::with_capacity(self.rows() as usize), Vec::with_capacity(held.len()));
         let counts = [self.raw_rows].into_iter().chain(self.templates.iter().map(|template| template.rows as usize));
@@ -317,8 +320,8 @@ impl TemplatedText {
         failed.map_or(Ok(()), Err)
     }
 
-    /// Finds occurrences that are in constant text, span constant text and word variables, or may overlap a quoted variable. Marks those
-    /// rows as `found`.
+    /// Finds occurrences of the search strings that are not entirely inside one variable: those in a template's constant text, and those
+    /// that span constant text and variables. Marks the rows as `found`.
     fn find_in_templates(
         &self,
         needles: &Needles,
@@ -346,7 +349,8 @@ impl TemplatedText {
                 return;
             }
             if position.tokens.is_empty() {
-                // With a filter, one uncertain occurrence keeps the whole template uncertain.
+                // If the search is only the first step of a filter, one uncertain occurrence means that all the template's lines must be
+                // checked.
                 let is_all = position.is_certain && (held.coverage != HitCoverage::Unknown || found == Hit::Yes);
                 held.coverage = if is_all { HitCoverage::All } else { HitCoverage::Unknown };
             } else {
@@ -359,7 +363,8 @@ impl TemplatedText {
         outcome
     }
 
-    /// Returns the rows of a template whose variables, starting at position `hit`, satisfy `words`. `words` must not be empty.
+    /// Returns the lines of a template whose consecutive variables satisfy the non-empty conditions `words`. The first such variable is at
+    /// or after byte `hit` of the templates column.
     fn rows_with(&self, template: &Template, words: &[WordCondition], hit: usize) -> Result<Hits, BlockError> {
         let first = template.first + variables(&self.texts[template.from as usize..hit]) as u32;
         let conditions = || (first..).zip(words);

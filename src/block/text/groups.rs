@@ -28,10 +28,10 @@ pub struct TemplateGroup<'a, 't> {
     common: &'a GroupPattern,
 }
 
-/// The placeholder for a variable word in a pattern.
+/// The byte that stands for a varying word in the pattern shared by a group of similar lines.
 const ANY_WORD: u8 = b'0';
 
-/// The pattern that the lines of a group share.
+/// The text that a group of similar log lines has in common, with placeholders for the words that vary.
 #[derive(Default)]
 struct GroupPattern {
     /// The line, with each variable word replaced by `ANY_WORD`.
@@ -39,24 +39,24 @@ struct GroupPattern {
     tokens: Vec<PatternWord>,
 }
 
-/// A variable word in a pattern.
+/// The location of a word that varies between otherwise identical log lines.
 struct PatternWord {
-    /// Its byte position in the pattern.
+    /// The byte position of the word's placeholder in the group's shared pattern.
     at: usize,
-    /// The quoted variable that contains it, if any.
+    /// If the word is inside a quoted string, the number of the template variable that holds that string.
     quoted: Option<u32>,
-    /// Its variable number in the line or quoted string. For text without a stored template, counted from the start of that text.
+    /// The number of the template variable that holds the word. For text without a stored template, counted from the start of that text.
     variable: u32,
 }
 
-/// The grouping key of a line or quoted string.
+/// Determines which lines, or quoted strings, are grouped as similar: those with equal templates.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum GroupKey {
-    /// It has this stored template.
+    /// The text is stored with the template of this number.
     Template(usize),
-    /// It was stored verbatim, and tokenizing it yields this ad hoc template.
+    /// The text is stored verbatim, and tokenizing it at query time yields the temporary template of this number.
     AdHocTemplate(u32),
-    /// It forms a group of its own.
+    /// The text cannot be grouped with any other.
     Unique,
 }
 
@@ -108,7 +108,7 @@ impl TemplateGroup<'_, '_> {
     }
 }
 
-/// A reader of lines or quoted strings that caches opened variables, which many groups share.
+/// Reads templated lines or quoted strings, keeping each variable's values open because many groups of lines share them.
 struct CachedTextReader<'a> {
     text: &'a TemplatedText,
     kinds: &'a RowGrouping,
@@ -118,7 +118,7 @@ struct CachedTextReader<'a> {
 
 /// The result of tokenizing the lines or strings that were stored verbatim.
 struct TokenizedRawLines {
-    /// Each line's ad hoc template number. `None` if it has a quoted variable, which may differ in more than words.
+    /// The number of each line's temporary template. `None` if the line has a quoted variable, which may differ in more than single words.
     templates: Vec<Option<u32>>,
     /// The spans of the variable words of all lines. `ends` delimits each line's spans.
     spans: Vec<Range<usize>>,
@@ -184,8 +184,8 @@ impl<'a> CachedTextReader<'a> {
         Ok(untold)
     }
 
-    /// Appends the pattern of a row's group to `line`. For each variable that is not constant, calls `differs` with its number and whether
-    /// it is quoted.
+    /// Appends to `line` the text that `row` shares with the similar lines of its group. For each variable that is not constant, calls
+    /// `differs` with its number and whether it is quoted.
     fn write(
         &self,
         row: usize,
@@ -235,27 +235,27 @@ impl<'a> CachedTextReader<'a> {
     }
 }
 
-/// Assigns rows to groups.
+/// Groups a block's lines so that the lines of a group differ only in words that contain a digit.
 struct LineGrouper<'a> {
     lines: CachedTextReader<'a>,
-    /// The quoted strings in the lines.
+    /// A reader for the quoted strings within the lines, which have their own templates.
     texts: Option<CachedTextReader<'a>>,
     /// For each template, its non-constant quoted variables. Computed on first use.
     quoted: Vec<Option<Vec<u32>>>,
-    /// The group of each template that has no such variables.
+    /// The group number of each template whose quoted variables, if any, are all constant.
     plain: Vec<Option<u32>>,
-    /// Interns the group keys of all other rows.
+    /// Numbers the distinct grouping keys of rows whose template does not determine their group.
     known: InternTable,
-    /// The concatenated keys and their boundaries, starting with 0.
+    /// The distinct grouping keys, concatenated, and their boundary offsets, starting with 0.
     keys: (Vec<u8>, Vec<usize>),
     by_key: Vec<u32>,
-    /// Pairs of row and group. `counts` holds each group's size.
+    /// Pairs of row number and group number, for all rows added so far.
     rows: Vec<(u32, u32)>,
     counts: Vec<usize>,
 }
 
 impl TemplatedText {
-    /// Groups `rows` and passes each group to `gatherer`.
+    /// Groups `rows` whose lines differ only in words that contain a digit, and passes each group to `gatherer`.
     pub(super) fn group_lines(
         &self,
         rows: impl Iterator<Item = Range<u32>>,
@@ -361,7 +361,7 @@ impl<'a> LineGrouper<'a> {
         Ok((template.first..).zip(variables).filter(differs).map(|(variable, _)| variable).collect())
     }
 
-    /// Appends the part of the group key that comes from one quoted variable.
+    /// Appends to a row's grouping key the template of one of its quoted strings, or the string itself if it has none.
     fn append_key(&self, variable: u32, row: usize, key: &mut Vec<u8>) -> Result<(), BlockError> {
         match self.text_of(variable, row)? {
             Some((_, number, GroupKey::Unique)) => put(key, b'i', number),
@@ -380,7 +380,8 @@ impl<'a> LineGrouper<'a> {
         Ok(())
     }
 
-    /// Returns the string number and grouping key of a row's quoted variable, or `None` if it is not stored as a string.
+    /// Looks up the value of a row's quoted variable among the block's stored strings. Returns their reader, the string's index and its
+    /// grouping key, or `None` if the value is not stored as a string.
     fn text_of(
         &self,
         variable: u32,
@@ -394,7 +395,7 @@ impl<'a> LineGrouper<'a> {
         Ok(Some((texts, number, texts.group_key(number)?)))
     }
 
-    /// Builds the pattern of the group that `row` belongs to.
+    /// Builds the text that `row` shares with the similar lines of its group, with a placeholder for each varying word.
     fn write_pattern(&self, row: usize, GroupPattern { line, tokens }: &mut GroupPattern) -> Result<(), BlockError> {
         line.clear();
         tokens.clear();

@@ -6,7 +6,7 @@
 //! ```text
 //!   templates      varint line count; then per template: varint row count, varint length, and the bytes,
 //!                  in which byte 0 marks a word variable and byte 1 a quoted variable
-//!   row templates  each row's template number, starting at 1, or 0 if it has none; see super::kinds
+//!   row templates  each row's template number, starting at 1, or 0 if it has none; see super::grouping
 //!   raw lengths    per line without a template: varint length
 //!   raw            the concatenated lines without a template
 //! ```
@@ -39,7 +39,8 @@ pub(super) use needles::NumericNeedles;
 pub(super) use read::{LineDecoder, TemplatedText};
 pub(super) use write::TextEncoder;
 
-/// The set of columns that stores one level of templated text.
+/// The block columns that store a list of strings as templates and variables. A block has one set for log lines and one for the strings
+/// within them.
 #[derive(Debug)]
 pub(super) struct TextColumns {
     templates: Column,
@@ -61,7 +62,7 @@ pub(super) static LINES: TextColumns = TextColumns {
     },
 };
 
-/// The columns for string variables, which are templated a second time.
+/// The columns for string values extracted from log lines, such as quoted URLs, which are themselves split into templates and variables.
 static TEXTS: TextColumns = TextColumns {
     templates: Column::TextTemplates,
     template_of: Column::TextTemplateOf,

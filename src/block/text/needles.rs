@@ -14,9 +14,10 @@ use super::tokenize::is_word;
 pub struct Needles {
     finder: NeedleSearcher,
     pub(super) template_patterns: TemplatePatterns,
-    /// Whether any string could occur inside a single word. If not, the only variables that can contain one are quoted variables.
+    /// Whether any search string consists only of letters and digits. If not, the only template variables that can contain one are quoted
+    /// strings.
     pub(super) fits_a_word: bool,
-    /// Whether the strings can occur in integer- or hex-encoded values.
+    /// Whether the search strings can occur in values that are stored as integers or packed hex digits.
     pub(in super::super) digits: NumericNeedles,
 }
 
@@ -30,9 +31,9 @@ enum NeedleSearcher {
 /// Describes which search strings can occur in integer- or hex-encoded values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in super::super) struct NumericNeedles {
-    /// The length of the shortest string that consists only of decimal digits.
+    /// The length of the shortest search string that consists only of decimal digits.
     pub(in super::super) number: Option<usize>,
-    /// Whether any string consists only of lowercase hex digits.
+    /// Whether any search string consists only of lowercase hex digits.
     pub(in super::super) hex: bool,
 }
 
@@ -70,7 +71,7 @@ impl Needles {
         Some(Self { finder, fits_a_word, template_patterns: TemplatePatterns::new(&texts), digits })
     }
 
-    /// Returns the match that ends first. Ties are broken arbitrarily.
+    /// Returns the range of the search string occurrence in `text` that ends first. Ties are broken arbitrarily.
     #[inline]
     pub(in super::super) fn find(&self, text: &[u8]) -> Option<Range<usize>> {
         match &self.finder {
@@ -79,12 +80,12 @@ impl Needles {
         }
     }
 
-    /// Returns the searcher if there is exactly one string.
+    /// Returns the substring searcher, if the set has exactly one search string.
     pub fn as_single(&self) -> Option<&Finder<'static>> {
         if let NeedleSearcher::One(finder) = &self.finder { Some(finder) } else { None }
     }
 
-    /// Returns true if `text` contains any of the strings.
+    /// Returns true if `text` contains any of the search strings.
     #[inline]
     pub fn is_match(&self, text: &[u8]) -> bool {
         match &self.finder {

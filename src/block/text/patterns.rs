@@ -23,11 +23,11 @@ pub(super) enum WordMatch {
     Suffix,
 }
 
-/// A condition on one variable: its value must match one of `tokens`.
+/// A condition that a search puts on one template variable: its value must equal, start with or end with one of `tokens`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct WordCondition {
     pub(super) fit: WordMatch,
-    /// Sorted and deduplicated.
+    /// The accepted words, sorted and deduplicated.
     pub(super) tokens: Vec<Vec<u8>>,
     pub(super) digits: NumericNeedles,
 }
@@ -54,23 +54,24 @@ impl WordCondition {
 /// A template pattern that a search string can match, with conditions on its variables.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct TemplateMatch {
-    /// The pattern, including variable placeholders.
+    /// The bytes to look for in templates, with a placeholder byte for each variable.
     pub(super) bytes: Vec<u8>,
     /// One condition per variable in the pattern, in order.
     pub(super) tokens: Vec<WordCondition>,
-    /// Whether satisfying all conditions guarantees a match. If not, the line must be checked: the string may start or end inside a quoted
-    /// variable, or the matched words may come from different search strings.
+    /// Whether a line whose variables satisfy all conditions is sure to contain a search string. If not, the line must be checked: the
+    /// string may start or end inside a quoted variable, or the matched words may come from different search strings.
     pub(super) is_certain: bool,
 }
 
-/// The template patterns for a set of search strings. They cover all occurrences except those entirely within one variable.
+/// A set of search strings, translated into patterns to look for in line templates. They cover all occurrences except those entirely within
+/// one variable.
 #[derive(Clone, Debug)]
 pub(super) struct TemplatePatterns {
     patterns: Vec<TemplateMatch>,
     finder: PatternSearcher,
 }
 
-/// Finds all occurrences of the patterns.
+/// Finds all occurrences of several byte patterns in a block's line templates.
 #[derive(Clone, Debug)]
 enum PatternSearcher {
     OneByOne(Vec<Finder<'static>>),
@@ -95,21 +96,23 @@ fn atoms(text: &[u8]) -> Vec<&[u8]> {
     atoms
 }
 
-/// How to treat a digit-free word at the start or end of a search string.
+/// How to treat a digit-free word at the start or end of a search string. In a line, it may be part of a longer word that has a digit and
+/// is therefore stored as a variable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Edge {
-    /// As part of a word in the constant text.
+    /// Assume that the word is in the template's constant text.
     Constant,
-    /// As part of a variable.
+    /// Assume that the word is part of a variable's value.
     Variable,
-    /// As either, so it is left out of the pattern.
+    /// The word may be constant or variable, so it is left out of the pattern.
     Unknown,
 }
 
 /// A template pattern and the words that its variables must match.
 type PatternWithWords<'a> = (Vec<u8>, Vec<(WordMatch, &'a [u8])>);
 
-/// Builds the pattern for a search string, given how to treat its first and last word.
+/// Converts a search string, split into words and separators, into the pattern to look for in line templates. `first` and `last` say
+/// whether its outer words are assumed to be constant or variable.
 fn build_pattern<'a>(atoms: &[&'a [u8]], first: Edge, last: Edge) -> PatternWithWords<'a> {
     let (mut bytes, mut tokens) = (Vec::new(), Vec::new());
     for (at, atom) in atoms.iter().enumerate() {
@@ -128,13 +131,13 @@ fn build_pattern<'a>(atoms: &[&'a [u8]], first: Edge, last: Edge) -> PatternWith
     (bytes, tokens)
 }
 
-/// Returns the part of the pattern that is certain for text next to a quote.
+/// Converts part of a search string into a template pattern, leaving out outer words that could be either constant or variable.
 fn certain_pattern(text: &[u8]) -> Vec<u8> {
     build_pattern(&atoms(text), Edge::Unknown, Edge::Unknown).0
 }
 
-/// Returns the patterns for occurrences outside quoted variables. A single word with a digit has none, because it is always within a
-/// variable.
+/// Returns the template patterns for occurrences of the search string `text` outside quoted variables. A single word with a digit has none,
+/// because it is always within a variable.
 fn unquoted_patterns(text: &[u8]) -> Vec<PatternWithWords<'_>> {
     let atoms = atoms(text);
     let edges = |atom: &[u8]| {
@@ -151,8 +154,8 @@ fn unquoted_patterns(text: &[u8]) -> Vec<PatternWithWords<'_>> {
     }
 }
 
-/// Returns the patterns for occurrences that overlap a quoted variable. Each covers the text up to the first such variable. A quoted
-/// variable is enclosed in quotes, contains a space or a slash, and contains only escaped quotes.
+/// Returns the template patterns for occurrences of the search string `text` that overlap a quoted variable. Each covers the text up to the
+/// first such variable. A quoted variable is enclosed in quotes, contains a space or a slash, and contains only escaped quotes.
 fn quoted_patterns(text: &[u8]) -> Vec<Vec<u8>> {
     let quotes: Vec<usize> = memchr::memchr_iter(b'"', text).collect();
     if text.contains(&b'\\') && !quotes.is_empty() {
@@ -189,7 +192,8 @@ impl TemplatePatterns {
                 uncertain.extend(if is_quoted { vec![vec![QUOTED]] } else { quoted_patterns(text) });
             }
             for (bytes, tokens) in if is_quoted { Vec::new() } else { unquoted_patterns(text) } {
-                // Equal patterns have the same variable positions and the same kinds of fit.
+                // Search strings with equal patterns have their variables in the same positions, and agree on whole-word, prefix or suffix
+                // matching.
                 let none = || tokens.iter().map(|(fit, _)| (*fit, BTreeSet::new())).collect();
                 let of = known.entry(bytes).or_insert_with(none);
                 of.iter_mut().zip(&tokens).for_each(|((_, known), (_, word))| known.extend([*word]));

@@ -17,14 +17,14 @@ use super::TextColumns;
 use super::decoded::DecodedTemplate;
 use super::tokenize::{self, QUOTED, WORD};
 
-/// One template, as a byte range of the templates column.
+/// A line template (the constant text that several lines share), located by its byte range in the templates column.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Template {
     pub(super) from: u32,
     pub(super) to: u32,
-    /// The number of rows that use it.
+    /// The number of lines that use this template.
     pub(super) rows: u32,
-    /// The block-wide number of its first variable.
+    /// The number of the template's first variable. Variables are numbered consecutively across all templates of a block.
     pub(super) first: u32,
     pub(super) variables: u32,
 }
@@ -35,7 +35,7 @@ pub(in super::super) struct TemplatedText {
     block: BlockContainer,
     columns: &'static TextColumns,
     rows: u32,
-    /// The templates column.
+    /// The decompressed templates column, which holds the text of every template.
     pub(super) texts: Bytes,
     pub(super) templates: Vec<Template>,
     pub(super) values: ValuesReader,
@@ -133,7 +133,7 @@ impl TemplatedText {
         &self.texts[template.from as usize..template.to as usize]
     }
 
-    /// Returns the line with this rank among the lines without a template.
+    /// Returns the `rank`th of the lines that are stored verbatim, without a template.
     pub(super) fn raw_line(&self, rank: usize) -> Result<&[u8], BlockError> {
         let (ends, raw) = self.raw()?;
         let from = if rank == 0 { 0 } else { ends[rank - 1] };
@@ -146,7 +146,7 @@ impl TemplatedText {
         Ok(LineDecoder { text: self, kinds: self.grouping()?, open, pool: Vec::new() })
     }
 
-    /// Like `lines`, but preloads all strings, for callers that will read every line.
+    /// Returns a line decoder with all string values preloaded, for callers that will read every line.
     pub(in super::super) fn all_lines(&self) -> Result<LineDecoder<'_>, BlockError> {
         self.values.read_texts()?;
         self.lines()
@@ -177,11 +177,11 @@ pub(in super::super) struct LineDecoder<'a> {
     text: &'a TemplatedText,
     kinds: &'a RowGrouping,
     open: Vec<Option<Box<TemplateDecoder<'a>>>>,
-    /// Storage for the long values of fully decoded templates.
+    /// The buffer that holds decoded variable values too long to store inline.
     pool: Vec<u8>,
 }
 
-/// The decoding state of a template.
+/// Decodes the lines of one template: one line at a time at first, and all at once when many are requested.
 #[derive(Debug)]
 enum TemplateDecoder<'a> {
     /// Values are decoded per line. Holds the constant prefix, then each variable with the constant text after it. After `left` more lines,

@@ -13,9 +13,9 @@ use millpond_base::limits::TEMPLATE_VARIABLES_MAX;
 use super::super::masks::{WINDOW, characters, is, mask, within};
 use super::super::values::overwrite;
 
-/// The placeholder for a word that contains a digit.
+/// The byte that replaces a word containing a digit in a line template.
 pub(super) const WORD: u8 = 0;
-/// The placeholder for the contents of a double-quoted string.
+/// The byte that replaces the contents of a double-quoted string in a line template.
 pub(super) const QUOTED: u8 = 1;
 
 /// Counts the variables in a template.
@@ -35,7 +35,8 @@ fn window(padded: &[u8], at: usize) -> &[u8; WINDOW] {
     padded[at..].first_chunk().expect("the line is padded with a window of spaces")
 }
 
-/// Finds the closing quote of the string whose contents start at `at`. Also returns whether the string is a variable.
+/// Finds the closing quote of the string whose contents start at `at`. Also returns whether the string contains a space or a slash, which
+/// makes it a template variable.
 #[inline]
 fn quoted_end(padded: &[u8], mut at: usize) -> (usize, bool) {
     let mut varies = false;
@@ -53,8 +54,8 @@ fn quoted_end(padded: &[u8], mut at: usize) -> (usize, bool) {
     (at, false)
 }
 
-/// Calls `visit` for each variable that starts in the window at `at`, which must not be inside a word. Quotes before `paired` are already
-/// matched. Returns the position to continue from, or `None` if the line contains a placeholder byte.
+/// Calls `visit` for each template variable that starts in the 64 bytes at `at`, which must not be inside a word. Quotes before `paired`
+/// are already matched. Returns the position to continue from, or `None` if the line contains byte 0 or 1, which templates reserve.
 #[inline(always)]
 fn tokenize_window(
     padded: &[u8],
@@ -84,7 +85,7 @@ fn tokenize_window(
         }
         stops &= stops - 1;
     }
-    // The same addition on the reversed masks finds the starts of those words.
+    // Adding the bit-reversed digit and word masks finds the start of each word that has a digit.
     let before = (words.reverse_bits().wrapping_add(digits.reverse_bits())).reverse_bits();
     let mut starts = (before & !words) << 1 | u64::from(digits.trailing_zeros() < words.trailing_ones());
     while ends != 0 {
@@ -94,7 +95,7 @@ fn tokenize_window(
     if let Some(quoted) = quoted {
         visit(QUOTED, quoted);
     } else if next == at {
-        // One word fills the window.
+        // One word fills all 64 bytes, so scan on to find its end.
         next += padded[at..].iter().take_while(|byte| is_word(**byte)).count();
         if padded[at..next].iter().any(u8::is_ascii_digit) {
             visit(WORD, at..next);
@@ -106,7 +107,7 @@ fn tokenize_window(
 /// Splits lines into templates and variables, reusing its buffers.
 #[derive(Debug, Default)]
 pub(super) struct LineTokenizer {
-    /// The line followed by a window of spaces, so that SIMD loads can read past its end.
+    /// The line followed by 64 spaces, so that SIMD loads can read past its end.
     padded: Vec<u8>,
     template: Vec<u8>,
 }
@@ -161,7 +162,7 @@ mod tests {
         Some((LineTokenizer::default().tokenize(line, |_, span| spans.push(span))?.to_vec(), spans))
     }
 
-    /// A scalar reference implementation. Searches of stored blocks depend on these rules.
+    /// A scalar reference implementation of the tokenizer. Searches of stored blocks depend on its rules.
     fn tokenize_scalar(line: &[u8]) -> Tokenized {
         let quoted_end = |mut at: usize| {
             let mut varies = false;

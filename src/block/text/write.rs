@@ -18,7 +18,7 @@ const WHOLE_LINE_TEMPLATE: &[u8] = &[QUOTED];
 /// A distinct template and its row count.
 #[derive(Clone, Copy, Debug)]
 struct TemplateEntry {
-    /// Its byte range in the template buffer.
+    /// The start of the template's text in `Templates::bytes`. It ends at `to`.
     from: usize,
     to: usize,
     rows: u32,
@@ -26,9 +26,9 @@ struct TemplateEntry {
 
 #[derive(Clone, Copy, Debug)]
 struct TokenizedRow {
-    /// An index into `Templates::seen`.
+    /// The row's line template, as an index into `Templates::seen`.
     template: u32,
-    /// The index of the row's first value.
+    /// The index of the row's first variable value in the encoder's list of values.
     values: u32,
 }
 
@@ -58,7 +58,7 @@ impl Templates {
         &self.bytes[self.seen[number].from..self.seen[number].to]
     }
 
-    /// Returns the numbers of the templates that will be stored.
+    /// Returns the numbers of the templates that enough lines share to be worth storing.
     fn chosen(&self) -> Vec<usize> {
         let is_stored = |at: &usize| self.seen[*at].rows >= TEMPLATE_ROWS_MIN && self.get(*at) != WHOLE_LINE_TEMPLATE;
         (0..self.seen.len()).filter(is_stored).take(TEMPLATES_MAX).collect()
@@ -76,7 +76,7 @@ impl Templates {
 pub(in super::super) struct TextEncoder {
     tokenizer: LineTokenizer,
     rows: Vec<TokenizedRow>,
-    /// The values in row-major order.
+    /// The variable values of all lines: those of the first line, then those of the second, and so on.
     values: Vec<PackedValue>,
     interner: Interner,
     templates: Templates,
@@ -159,7 +159,8 @@ impl TextEncoder {
         written.columns()
     }
 
-    /// Builds the ID filter. An ID has a digit and at least ten bytes, so every ID is in the pool of long values.
+    /// Builds the Bloom filter of the IDs, such as trace IDs, in the lines. An ID has a digit and at least ten bytes, so scanning the
+    /// interned long variable values finds them all.
     pub(in super::super) fn ids(&mut self) -> Vec<u8> {
         self.ids.clear();
         self.ids.add(self.interner.pool());

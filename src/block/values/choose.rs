@@ -6,10 +6,10 @@ use super::{DICTIONARY_LEN_MAX, PARTIAL_DICTIONARY_LEN_MAX, PackedValue};
 
 /// The estimated compressed size of one byte of text, in bits.
 const BITS_PER_BYTE: u64 = 5;
-/// The estimated size of an additional encoding descriptor, in bits.
+/// The estimated overhead of describing one more encoding in a block, in bits. A partial dictionary needs a second one for its rare values.
 const ENCODING_BITS: u64 = 16;
-/// Up to this many distinct values, a full dictionary is used whenever it saves anything, because value counts are only stored for
-/// dictionaries.
+/// Up to this many distinct values, a full dictionary is used whenever it saves anything, because precomputed row counts per value exist
+/// only for fully dictionary-encoded fields.
 const SMALL_DICTIONARY_LEN: u64 = 16;
 /// The fixed-point scale for entropies: units per bit.
 const FRACTION: u64 = 256;
@@ -19,14 +19,14 @@ const DELTA_RATIO_MIN: u64 = 16;
 /// An encoding that stores each value directly, without a dictionary.
 #[derive(Debug)]
 pub(super) enum DirectEncoding {
-    /// The fixed digit count, or 0 if there is none, and the parsed numbers.
+    /// Decimal integers: their zero-padded width, or 0 if they are not padded, and their parsed values.
     Numbers(u8, Vec<u64>),
     Deltas(u8, Vec<u64>),
     Hex(u8),
     Texts,
 }
 
-/// Whether to use a dictionary for a non-constant variable.
+/// Whether a column of values is dictionary-encoded fully, only for its common values, or not at all.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum DictionaryChoice {
     No,
@@ -73,20 +73,23 @@ impl DistinctValues {
         self.values.truncate(next as usize);
     }
 
-    /// Chooses a dictionary, given that storing a value directly takes `each` bits.
+    /// Chooses a full, partial or no dictionary, whichever is estimated to be smallest. `each` is the size in bits of one directly stored
+    /// value.
     pub(super) fn choose(&self, each: u64) -> DictionaryChoice {
         let (count, known) = (self.of.len() as u64, self.values.len() as u64);
         let times = |number: &u32| u64::from(self.values[*number as usize].1);
-        // The total size of the codes for a value that occurs `times` times, in fixed-point bits.
+        // The estimated total size of the dictionary indexes for a value that occurs `times` times, in fixed-point bits.
         let index = |times: u64| times * (log2(count) - log2(times.max(1)));
         let mut repeated: Vec<u32> = (0..known as u32).filter(|number| times(number) > 1).collect();
         let single = known - repeated.len() as u64;
         let entropy = repeated.iter().map(times).map(index).sum::<u64>() + single * index(1);
-        // A code takes at least one bit. Two-byte codes cost extra, because their planes are compressed separately.
+        // A dictionary index takes at least one bit. Two-byte indexes cost extra, because their low and high bytes are compressed
+        // separately.
         let indexes = (entropy / FRACTION).max(count) + if known > 256 { count / 2 } else { 0 };
         let dictionary = if known <= DICTIONARY_LEN_MAX as u64 { known * each + indexes } else { u64::MAX };
 
-        // Variables in a frame share one entropy code, which works best if each gives its most frequent value the same code.
+        // Sort the dictionary by frequency. zstd compresses the indexes of several variables together, which works best if each gives its
+        // most frequent value the same index.
         if repeated.len() > PARTIAL_DICTIONARY_LEN_MAX {
             repeated.select_nth_unstable_by_key(PARTIAL_DICTIONARY_LEN_MAX, |number| (Reverse(times(number)), *number));
             repeated.truncate(PARTIAL_DICTIONARY_LEN_MAX);
@@ -128,7 +131,7 @@ fn bits(things: u64) -> u64 {
     u64::from(things.saturating_sub(1).checked_ilog2().map_or(0, |log| log + 1))
 }
 
-/// Chooses a direct encoding and estimates its size in bits per value.
+/// Chooses how to store values without a dictionary (as integers, deltas, hex or strings), and estimates the size in bits per value.
 pub(super) fn plain(values: &[PackedValue], pool: &[u8]) -> (DirectEncoding, u64) {
     if let Some((digits, numbers)) = numbers(values, pool) {
         let (least, most) = numbers.iter().fold((u64::MAX, 0), |(least, most), v| (least.min(*v), most.max(*v)));

@@ -10,7 +10,7 @@ use super::{
     PARTIAL_DICTIONARY_LEN_MAX, STRING_TAGS, ValueEncoding, ValuesReader, malformed,
 };
 
-/// An offset into each value column.
+/// The positions in a block's value columns at which one variable's data starts.
 #[derive(Clone, Copy, Debug, Default)]
 struct ColumnOffsets {
     encodings: u32,
@@ -21,7 +21,7 @@ struct ColumnOffsets {
     texts: u32,
 }
 
-/// An index of the variables' encodings. A search needs only a few, so it stores their offsets and parses them on demand.
+/// Locates the encoding descriptor of each template variable in a block. A search needs only a few, so they are parsed on demand.
 #[derive(Debug)]
 pub(in super::super) struct EncodingIndex {
     bytes: Vec<u8>,
@@ -30,7 +30,7 @@ pub(in super::super) struct EncodingIndex {
 }
 
 impl EncodingIndex {
-    /// Scans the column. `counts` yields each template's number of variables and number of rows.
+    /// Builds the index by scanning the encodings column. `counts` yields each template's number of variables and number of rows.
     pub(in super::super) fn read(
         stored: &ValuesReader,
         counts: impl Iterator<Item = (u32, u32)> + Clone,
@@ -54,24 +54,24 @@ impl EncodingIndex {
         Ok((EncodingCursor { all: &self.bytes, offsets }.next_encoding(count as usize)?, count as usize))
     }
 
-    /// Returns true if a variable is constant.
+    /// Returns true if a template variable has the same value in every line.
     pub(in super::super) fn is_constant(&self, variable: u32) -> bool {
         self.bytes[self.starts[variable as usize].0.encodings as usize] == CONSTANT
     }
 
-    /// Returns the end offset of each variable's encoding.
+    /// Returns the offset in the encodings column at which each variable's descriptor ends.
     pub(super) fn ends(&self) -> Vec<u32> {
         self.starts[1..].iter().map(|(taken, _)| taken.encodings).collect()
     }
 
-    /// Returns the range of string numbers that belong to a variable.
+    /// Returns the range of indexes, among the block's stored strings, that hold a variable's values.
     pub(super) fn texts(&self, variable: u32) -> Range<usize> {
         let [from, to] = [variable, variable + 1].map(|at| self.starts[at as usize].0.texts as usize);
         from..to
     }
 }
 
-/// Parses encodings sequentially.
+/// Parses the encoding descriptors of consecutive variables, tracking where each one's data starts.
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) struct EncodingCursor<'a> {
     all: &'a [u8],
@@ -144,7 +144,8 @@ impl<'a> EncodingCursor<'a> {
             kind @ (NUMBERS | DELTAS) => {
                 let digits = shapes.byte().filter(|digits| usize::from(*digits) <= DIGITS_MAX)?;
                 let (min, planes) = (shapes.varint()?, PlaneLayout::new(shapes.byte()?, shapes.byte()?)?);
-                // Deltas are decoded into memory, so reject zero planes. Such a variable would have been stored as a constant.
+                // Reject deltas that are zero bytes wide, because they would expand in memory from no input. Such a variable would have
+                // been stored as a constant.
                 if kind == DELTAS && planes.bytes == 0 {
                     return None;
                 }

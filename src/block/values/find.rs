@@ -15,7 +15,7 @@ use super::{DecodedStrings, EncodingIndex, StringStorage, ValueEncoding, ValuesR
 pub(in super::super) enum Hit {
     #[default]
     No,
-    /// It depends on the surrounding text.
+    /// The search may match, but the whole line must be checked to be sure.
     Maybe,
     Yes,
 }
@@ -32,10 +32,11 @@ pub(in super::super) type ValuePredicate<'a> = &'a dyn Fn(&[u8]) -> Hit;
 /// The positions of matching values, without duplicates and in no particular order.
 pub(in super::super) type Hits = Vec<(usize, Hit)>;
 
-/// Up to this many matching dictionary entries, the codes are scanned once per entry.
+/// Up to this many matching dictionary entries, it is faster to scan the rows' dictionary indexes once per entry than to use a lookup
+/// table.
 const FEW_ENTRIES: usize = 4;
 
-/// A necessary condition for a match, used to speed up the search.
+/// A condition that every matching value satisfies, which lets a search compare integers without formatting them or skip them entirely.
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) enum ValueHint<'a> {
     /// The value equals this string.
@@ -56,7 +57,8 @@ impl ValueHint<'_> {
 }
 
 impl ValueEncoding {
-    /// Returns the matches among `count` values. `known` is as for [`ValueEncoding::open_with`]. If no dictionary entry matches, the codes are not
+    /// Returns the positions of the values that match a search, among `count` values with this encoding. `known` optionally holds the
+    /// search result for each stored string, so that strings need not be read. If no dictionary entry matches, the per-row indexes are not
     /// read.
     pub(in super::super) fn find_hits(
         &self,
@@ -95,7 +97,8 @@ impl ValueEncoding {
     }
 }
 
-/// Returns the values whose dictionary entry is in `dictionary`. `word_at` returns a value's code, and `low` holds the low byte of each code.
+/// Returns the positions of the values that refer to one of the matching entries in `dictionary`. `word_at` returns a value's dictionary
+/// index, and `low` holds the low byte of each index.
 fn positions_with_codes(dictionary: &Hits, low: &[u8], word_at: impl Fn(usize) -> usize) -> Hits {
     let mut marked = Hits::new();
     if dictionary.len() <= FEW_ENTRIES {
@@ -164,7 +167,8 @@ impl VariableValues<'_> {
     }
 }
 
-/// Like `positions`, for integers stored relative to `least` and zero-padded to `digits`.
+/// Calls `visit` with the position of each integer whose decimal text matches a search. The integers are stored relative to `least`, and
+/// their text is zero-padded to `digits`.
 fn find_numbers(
     digits: usize,
     least: u64,
@@ -235,8 +239,9 @@ impl ValuesReader {
         }
     }
 
-    /// Calls `visit` with the values of each variable that contain a search string, filtered by `verdict` if one is given. `shapes` is called
-    /// only if a match is possible.
+    /// Searches the values of `variables` for `needles`, and calls `visit` with each variable's matches. If given, `verdict` decides
+    /// whether a value that contains a search string is really a match. `shapes` loads the variables' encodings, and is called only if a
+    /// match is possible.
     pub(in super::super) fn find<'s>(
         &self,
         needles: &Needles,
@@ -248,7 +253,7 @@ impl ValuesReader {
         let NumericNeedles { number, hex: is_hex } = needles.digits;
         let mut texts = self.texts_with(needles)?;
         let in_texts = texts.contains(&Hit::Yes);
-        // Constants are stored in the encodings column.
+        // Also search the encodings column, because that is where constant values are stored.
         if !in_texts && !is_hex && !needles.is_match(self.encodings()?) {
             return Ok(());
         }

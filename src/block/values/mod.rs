@@ -63,22 +63,24 @@ const DELTAS: u8 = 2;
 const HEX: u8 = 3;
 const DICTIONARY: u8 = 5;
 const PARTIAL_DICTIONARY: u8 = 6;
-/// The encoding tag for each character class of strings.
+/// The tag byte stored in the encodings column for string values, by the characters that they contain.
 const STRING_TAGS: [(u8, CharClass); 4] =
     [(4, CharClass::Text), (7, CharClass::Plain), (8, CharClass::Escaped), (9, CharClass::Quoted)];
 /// The most digits in an integer value: 10^19 fits in 64 bits.
 const DIGITS_MAX: usize = 19;
-/// Values are decoded individually if fewer than one in this many is requested.
+/// A column's values are decoded individually, instead of all at once, if fewer than one in this many is requested.
 pub(super) const FEW_VALUES: usize = 8;
-/// The maximum dictionary size.
+/// The most distinct values in a dictionary-encoded column.
 const DICTIONARY_LEN_MAX: usize = 1 << 16;
-/// The maximum size of a partial dictionary. One more code is needed to mark the other values, and codes are one byte.
+/// The most entries in a partial dictionary, which holds only a column's common values. Indexes are one byte, and one is reserved to mark
+/// the other values.
 const PARTIAL_DICTIONARY_LEN_MAX: usize = 255;
 
 /// The set of columns that stores the values of a group of variables.
 #[derive(Debug)]
 pub(super) struct ValueColumns {
-    /// The encodings, numbers, incompressible, indexes and hex columns.
+    /// The columns for encoding descriptors, integer bytes, incompressible integer bytes, dictionary indexes and packed hex digits, in that
+    /// order.
     pub(super) of: [Column; 5],
     pub(super) texts: StringStorage,
 }
@@ -86,9 +88,9 @@ pub(super) struct ValueColumns {
 /// How string values are stored.
 #[derive(Debug)]
 pub(super) enum StringStorage {
-    /// Verbatim, in a column of lengths and a column of bytes.
+    /// Strings are stored verbatim, in a column of lengths and a column of bytes.
     Whole(Column, Column),
-    /// As templates and variables, in these columns.
+    /// Strings are split into templates and variables like log lines, and stored in these columns.
     Lines(&'static text::TextColumns),
 }
 
@@ -129,7 +131,8 @@ pub(super) struct LazyStrings<'a> {
 }
 
 impl LazyStrings<'_> {
-    /// Appends a string. Decodes it individually until so many were requested that decoding all is cheaper.
+    /// Appends the string with index `number` to `out`. Strings are decoded individually until so many were requested that decoding all is
+    /// cheaper.
     fn write(&self, number: usize, out: &mut Vec<u8>) -> Result<(), BlockError> {
         let Self { stored, lines } = self;
         if let (StringStorage::Lines(columns), None) = (&stored.columns.texts, stored.texts.get()) {
@@ -151,11 +154,11 @@ impl LazyStrings<'_> {
     }
 }
 
-/// Each variable creates its own string decoder, with a slot per template. This many slots count as one requested string, which bounds
-/// memory if there are many variables and many templates.
+/// Creating a string decoder allocates a slot per template. This many slots count as one requested string when deciding to decode all
+/// strings at once, which bounds memory if there are many variables and many templates.
 const TEMPLATE_SLOTS_PER_STRING: usize = 128;
 
-/// An index into `ValueColumns::of`.
+/// Names one of the five columns that store encoded values. Used as an index into `ValueColumns::of`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ValueColumn {
     Encodings,
@@ -196,7 +199,7 @@ impl ValuesReader {
         get_or_try_init(&self.lines, || TemplatedText::open(&self.block, columns).map(Box::new)).map(|lines| &**lines)
     }
 
-    /// Returns the string values, if they are templated.
+    /// Returns a reader for the string values if they are stored as templates and variables, and `None` if they are stored verbatim.
     pub(super) fn templated_strings(&self) -> Result<Option<&TemplatedText>, BlockError> {
         match &self.columns.texts {
             StringStorage::Lines(columns) => self.lines(columns).map(Some),
@@ -233,7 +236,7 @@ impl ValuesReader {
     }
 }
 
-/// Returns the character class of a quoted string's contents.
+/// Classifies a quoted string's contents by whether they contain control characters, quotes or backslash escapes.
 fn char_class_of(text: &[u8]) -> CharClass {
     // No early exit, so that the loop is vectorized.
     if !text.iter().fold(false, |met, byte| met | (*byte < 0x20) | (*byte == b'"') | (*byte == b'\\')) {
@@ -261,7 +264,7 @@ fn malformed() -> BlockError {
 /// The encoding of one variable and the location of its data, parsed from the encodings column.
 #[derive(Clone, Debug)]
 pub(super) enum ValueEncoding {
-    /// A constant, stored at this range of the encodings column.
+    /// All values are equal. The value is stored at this byte range of the encodings column.
     Constant {
         from: u32,
         to: u32,
@@ -279,7 +282,7 @@ pub(super) enum ValueEncoding {
         digits: u8,
         hex: u32,
     },
-    /// Strings: the number of the first one, and the character class of all.
+    /// Values stored as strings: the index of the first among the block's strings, and the characters that can occur in them.
     DecodedStrings {
         first: u32,
         char_class: CharClass,
@@ -290,7 +293,7 @@ pub(super) enum ValueEncoding {
         indexes: u32,
         dictionary: Box<Self>,
     },
-    /// A partial dictionary. `both` holds the count and encoding of the common values and of the rest.
+    /// Common values are dictionary-encoded and the rest are stored directly. `both` holds the count and encoding of these two sets.
     PartialDictionary {
         indexes: u32,
         both: Box<[(u32, Self); 2]>,
@@ -315,7 +318,8 @@ impl ValueEncoding {
         }
     }
 
-    /// Returns the character class of all values. `quoted` is true for a quoted variable and false for a word.
+    /// Returns which characters can occur in the values. `quoted` is true if they are the contents of quoted strings, and false if they are
+    /// words.
     pub(super) fn char_class(&self, stored: &ValuesReader, quoted: bool) -> Result<CharClass, BlockError> {
         let (digits, word) =
             if quoted { (CharClass::Plain, CharClass::Plain) } else { (CharClass::Digits, CharClass::Word) };

@@ -9,40 +9,40 @@ use super::super::planes::PlaneNumbers;
 use super::value::{PackedValue, write_number};
 use super::{Hit, LazyStrings, ValueColumn, ValueEncoding, ValuesReader, malformed};
 
-/// Random access to the values of one variable.
+/// Random access to the values of one template variable or metadata field, in their stored encoding.
 #[derive(Debug)]
 pub(in super::super) enum VariableValues<'a> {
     /// A constant and the number of values.
     Constant(&'a [u8], usize),
-    /// The zero-padded width (or 0), the minimum, and each value's distance from the minimum.
+    /// Integers: their zero-padded width (or 0), their minimum, and each one's distance from the minimum.
     Numbers(usize, u64, PlaneNumbers<'a>),
-    /// The zero-padded width (or 0), and the integers decoded from their deltas.
+    /// Delta-encoded integers: their zero-padded width (or 0) and their decoded values.
     Deltas(usize, Vec<u64>),
     Hex(usize, &'a [u8]),
-    /// The number of the first string, the count, and the string reader.
+    /// Strings: the index of the first among the block's strings, their count, and a reader for them.
     Texts(usize, usize, LazyStrings<'a>),
     /// Strings that are not decoded. Only whether each matches a search is known.
     SearchResults(&'a [Hit]),
-    /// The dictionary entries, their count, and each value's code.
+    /// Dictionary-encoded values: the entries, the number of entries, and each value's index into them.
     Dictionary(Box<Self>, usize, DictionaryCodes<'a>),
     PartialDictionary(Box<PartialDictionary<'a>>),
 }
 
-/// The dictionary code of each value.
+/// The dictionary index of each value in a column, stored as separate low and high bytes.
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) struct DictionaryCodes<'a> {
     pub(super) low: &'a [u8],
     high: Option<&'a [u8]>,
 }
 
-/// Values encoded with a partial dictionary.
+/// A column of values in which the common ones are dictionary-encoded and the rest are stored directly.
 #[derive(Debug)]
 pub(in super::super) struct PartialDictionary<'a> {
     entries: VariableValues<'a>,
     rest: VariableValues<'a>,
-    /// The dictionary size.
+    /// The number of dictionary entries.
     count: usize,
-    /// Each value's code. A code of `count` or more means that the value is in `rest`.
+    /// Each value's dictionary index. An index of `count` or more means that the value is in `rest`.
     indexes: &'a [u8],
     rare: RareValueIndex,
 }
@@ -59,7 +59,7 @@ impl RareValueIndex {
         before + (mask & ((1 << (at % WINDOW)) - 1)).count_ones() as usize
     }
 
-    /// Returns the position of the rare value with this rank.
+    /// Returns the position in the column of the `rank`th value that is not in the dictionary.
     pub(super) fn position(&self, rank: usize) -> usize {
         let window = self.0.partition_point(|(_, before)| *before <= rank) - 1;
         let (mask, before) = self.0[window];
@@ -73,7 +73,7 @@ impl DictionaryCodes<'_> {
         usize::from(self.low[at]) | self.high.map_or(0, |high| usize::from(high[at]) << 8)
     }
 
-    /// Returns the codes if they are one byte each.
+    /// Returns the dictionary indexes as a slice, if they are one byte each.
     pub(in super::super) fn bytes(&self) -> Option<&[u8]> {
         self.high.is_none().then_some(self.low)
     }
@@ -99,7 +99,7 @@ impl ValueEncoding {
         self.open_with(stored, count, None)
     }
 
-    /// Reads and validates the codes of `count` dictionary-encoded values.
+    /// Reads and validates the dictionary indexes of `count` dictionary-encoded values.
     pub(super) fn codes<'a>(&self, stored: &'a ValuesReader, count: usize) -> Result<DictionaryCodes<'a>, BlockError> {
         let Self::Dictionary { count: distinct, planes, indexes, .. } = self else { return Err(malformed()) };
         let bytes = stored.part(ValueColumn::Indexes, *indexes, usize::from(*planes) * count)?;
@@ -108,7 +108,8 @@ impl ValueEncoding {
         if index.is_below(*distinct as usize) { Ok(index) } else { Err(malformed()) }
     }
 
-    /// Like `index`, for a partial dictionary. Also returns the index of the rare values.
+    /// Reads and validates the dictionary indexes of `count` values of which only the common ones are in the dictionary. Also returns a
+    /// structure that locates the other values.
     pub(super) fn partial_codes<'a>(
         &self,
         stored: &'a ValuesReader,
@@ -124,8 +125,8 @@ impl ValueEncoding {
         if others == both[1].0 as usize { Ok((indexes, RareValueIndex(rare))) } else { Err(malformed()) }
     }
 
-    /// Returns the dictionary and its size, without reading the codes. A constant counts as a dictionary of one entry. Returns `None` for
-    /// other encodings.
+    /// Returns the dictionary entries and their count, without reading the per-row indexes. A constant counts as a dictionary of one entry.
+    /// Returns `None` for other encodings.
     pub(in super::super) fn dictionary<'a>(
         &self,
         stored: &'a ValuesReader,
@@ -142,7 +143,8 @@ impl ValueEncoding {
         })
     }
 
-    /// Like [`ValueEncoding::open`], but if `known` gives each string's search result, no strings are read.
+    /// Opens `count` values with this encoding. If `known` holds a search result for each stored string, string values yield those results
+    /// instead of being read.
     pub(super) fn open_with<'a>(
         &self,
         stored: &'a ValuesReader,
@@ -225,7 +227,7 @@ impl VariableValues<'_> {
         }
     }
 
-    /// Returns the dictionary code of a value, or 0 if there is no dictionary.
+    /// Returns the dictionary index of the value at position `at`, or 0 if there is no dictionary.
     #[inline]
     pub(in super::super) fn code(&self, at: usize) -> usize {
         if let Self::Dictionary(_, _, index) = self { index.get(at) } else { 0 }
@@ -305,7 +307,7 @@ impl VariableValues<'_> {
         }
     }
 
-    /// Returns the string number of a value, or `None` if it is not stored as a string.
+    /// Returns the index among the block's stored strings of the value at position `at`, or `None` if it is not stored as a string.
     #[inline]
     pub(in super::super) fn text(&self, at: usize) -> Option<usize> {
         match self {
@@ -321,7 +323,7 @@ impl VariableValues<'_> {
 }
 
 impl<'a> PartialDictionary<'a> {
-    /// Returns the set that holds the value at `at`, and its position in that set.
+    /// Returns where the value at position `at` is stored: the dictionary entries or the rare values, and its position among them.
     #[inline]
     fn get(&self, at: usize) -> (&VariableValues<'a>, usize) {
         let index = usize::from(self.indexes[at]);

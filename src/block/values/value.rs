@@ -6,17 +6,17 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::super::intern_table::InternTable;
 use super::DIGITS_MAX;
 
-/// The maximum length of an inline value.
+/// The most bytes that a `PackedValue` holds inline. Longer values are stored in a separate buffer.
 const SHORT_MAX: usize = 7;
-/// The size of a fixed-length copy, and therefore the padding that buffers need.
+/// Short strings are copied in one chunk of this many bytes to avoid calling `memcpy`, so buffers need this much padding.
 pub(in super::super) const SLACK: usize = 32;
-/// The flag for a value that is stored in a pool.
+/// The flag bit that marks a `PackedValue` as a reference into a separate buffer, instead of inline bytes.
 const LONG: u64 = 1 << 63;
 const ZEROS: u64 = u64::from_le_bytes([b'0'; 8]);
 const EIGHT_DIGITS: u64 = 100_000_000;
 
-/// A short value holds its bytes inline, zero-padded, with the length in the last byte. A long value holds a 32-bit offset into a pool and
-/// a 31-bit length.
+/// A byte string packed into eight bytes. A short one is held inline, zero-padded, with its length in the last byte. A long one is a 32-bit
+/// offset into a separate buffer (the pool) and a 31-bit length.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in super::super) struct PackedValue([u8; 8]);
 
@@ -30,7 +30,7 @@ impl PackedValue {
         })
     }
 
-    /// Creates a value from `pool[from..]`. A short value is removed from the pool.
+    /// Creates a value from the bytes just appended at `pool[from..]`. If they fit inline, they are removed from the pool.
     #[inline]
     pub(super) fn appended(pool: &mut Vec<u8>, from: usize) -> Self {
         let len = pool.len() - from;
@@ -92,7 +92,7 @@ impl PackedValue {
         }
     }
 
-    /// Writes the value's bytes in the same way as [`overwrite`].
+    /// Copies the value's bytes to the start of `out` and returns the rest of `out`, of which up to [`SLACK`] bytes may be clobbered.
     #[inline(always)]
     pub(in super::super) fn overwrite<'o>(self, pool: &[u8], out: &'o mut [u8]) -> &'o mut [u8] {
         if self.is_long() {
@@ -140,7 +140,8 @@ pub(in super::super) fn overwrite<'o>(text: &[u8], len: usize, out: &'o mut [u8]
     &mut out[len..]
 }
 
-/// Not inlined, or the compiler merges both copies into one `memcpy` call.
+/// Copies `text` with a variable-length copy. Not inlined, or the compiler merges it and the caller's fixed-size copy into one `memcpy`
+/// call.
 #[inline(never)]
 fn copy(text: &[u8], out: &mut [u8]) {
     out[..text.len()].copy_from_slice(text);
@@ -181,7 +182,7 @@ pub(super) fn write_number(number: u64, digits: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(&(eight_digits(number % EIGHT_DIGITS) | ZEROS).to_le_bytes());
 }
 
-/// Creates values that compare equal if and only if their bytes do.
+/// Interns byte strings as `PackedValue`s, which then compare equal if and only if their bytes do.
 #[derive(Debug, Default)]
 pub(in super::super) struct Interner {
     pool: Vec<u8>,

@@ -10,7 +10,7 @@ use super::{
     STRING_TAGS, StringStorage, ValueColumns, char_class_of,
 };
 
-/// Encodes variables into the value columns.
+/// Encodes the values of template variables or metadata fields into a block's columns, choosing an encoding for each.
 #[derive(Debug)]
 pub(in super::super) struct ValuesEncoder {
     columns: &'static ValueColumns,
@@ -18,13 +18,14 @@ pub(in super::super) struct ValuesEncoder {
     numbers: BytePlanes,
     indexes: Vec<u8>,
     hex: Vec<u8>,
-    /// The offsets at which each column except the encodings may be split into frames. All are variable boundaries.
+    /// For each column except the encodings column, the offsets at which it may be split into separately compressed frames. All are
+    /// boundaries between variables.
     split_points: [Vec<usize>; 4],
     texts: StringsEncoder,
     distinct: DistinctValues,
 }
 
-/// The output for string values.
+/// Collects a block's string values, either verbatim or split into templates and variables.
 #[derive(Debug)]
 enum StringsEncoder {
     Whole(Vec<u8>, Vec<u8>),
@@ -88,8 +89,8 @@ impl ValuesEncoder {
         }
     }
 
-    /// Encodes one variable, which must have at least one value. If it gets a full dictionary, returns each value's code and the dictionary
-    /// size.
+    /// Encodes the values of one variable or field, which must not be empty. If they are fully dictionary-encoded, returns each value's
+    /// dictionary index and the dictionary size.
     pub(in super::super) fn put(&mut self, values: &[PackedValue], pool: &[u8]) -> Option<(&[u32], usize)> {
         let ends = [&self.numbers.compressible, &self.numbers.incompressible, &self.indexes, &self.hex].map(Vec::len);
         for (cuts, end) in self.split_points.iter_mut().zip(ends) {
@@ -176,7 +177,7 @@ impl ValuesEncoder {
         self.encodings.extend([layout.bytes, layout.incompressible_mask]);
     }
 
-    /// Replaces each value's ID with its position in `order`, or 255 if it is absent. Returns the dictionary entries.
+    /// Converts each value's ID into its dictionary index: its position in `order`, or 255 if it is absent. Returns the dictionary entries.
     fn renumber(&mut self, order: &[u32]) -> Vec<PackedValue> {
         let DistinctValues { values, of, .. } = &mut self.distinct;
         let mut codes = vec![PARTIAL_DICTIONARY_LEN_MAX as u32; values.len()];

@@ -80,12 +80,12 @@ impl JsonBuilder {
 }
 
 impl Document {
-    /// Parses `bytes` as a single object, sanitizing it if necessary.
+    /// Parses `bytes` as a single JSON object, repairing invalid UTF-8, lone surrogates and non-finite numbers if necessary.
     pub(crate) fn read(bytes: &Bytes) -> Option<Self> {
         Self::read_exactly(bytes).or_else(|| Self::read_exactly(&sanitized(bytes)?))
     }
 
-    /// Parses `bytes` as a single object, without sanitizing it.
+    /// Parses `bytes` as a single JSON object, without repairing invalid JSON.
     pub(crate) fn read_exactly(bytes: &Bytes) -> Option<Self> {
         let (document, rest) = members::read(bytes, std::str::from_utf8(bytes).ok()?)?;
         rest.is_empty().then_some(document)

@@ -34,7 +34,8 @@ pub(crate) fn trimmed(json: &str) -> &str {
 /// Returns the number of bytes before the first quote, backslash or control character.
 fn plain_length(bytes: &[u8]) -> usize {
     const ONES: u64 = u64::MAX / 255;
-    // A borrow can cause false positives, but only after the first true match.
+    // These closures test eight bytes at once by subtraction. A borrow between bytes can cause false positives, but only after the first
+    // true match.
     let below = |word: u64, bound: u64| word.wrapping_sub(ONES * bound) & !word & ONES << 7;
     let equal = |word: u64, byte: u8| below(word ^ (ONES * u64::from(byte)), 1);
     let (words, rest) = bytes.as_chunks::<8>();
@@ -47,7 +48,7 @@ fn plain_length(bytes: &[u8]) -> usize {
     words.len() * 8 + rest.iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | ..0x20)).count()
 }
 
-/// The unparsed rest of a body.
+/// Parses the members of a JSON object from a request body. `rest` is the text not yet consumed.
 struct MemberParser<'b> {
     body: &'b Bytes,
     rest: &'b str,

@@ -23,7 +23,7 @@ use millpond_base::record::Text;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BorrowedTextSeed<'a> {
     pub(crate) body: &'a Bytes,
-    /// The description used in a type mismatch error.
+    /// Describes the expected value, for the error that is reported if the JSON has another type.
     pub(crate) expected: &'static str,
 }
 

@@ -19,7 +19,8 @@ use crate::json::{Document, JsonText};
 const FIELDS_MAX: usize = METADATA_FIELDS_MAX - 8;
 const BYTES_MAX: usize = METADATA_BYTES_MAX - (4 << 10);
 
-/// The role that a member's name suggests, with a rank. The lowest rank wins, and the first member breaks ties.
+/// Whether a JSON member's name suggests the record's timestamp or message, with a priority rank. The lowest rank wins, and the first
+/// member breaks ties.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MemberRole {
     Time(u8),
@@ -27,7 +28,8 @@ pub(crate) enum MemberRole {
     Other,
 }
 
-/// Names with this rank or higher often mean something other than the record's timestamp.
+/// JSON member names with this priority rank or higher, such as `date` or `created`, often mean something other than the record's
+/// timestamp.
 const VAGUE_TIME: u8 = 2;
 
 pub(crate) fn role(name: &[u8]) -> MemberRole {
@@ -67,7 +69,7 @@ pub(crate) fn role(name: &[u8]) -> MemberRole {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct DocumentLayout {
     pub(crate) text_at: Option<usize>,
-    /// `None` if the timestamp member is kept as a field.
+    /// The position of the timestamp member. `None` if there is none or it is kept as a field.
     pub(crate) time_at: Option<usize>,
     pub(crate) time: ParsedTime,
 }
@@ -101,7 +103,7 @@ impl DocumentLayout {
         layout
     }
 
-    /// Falls back to an explicit timestamp, even an implausible one.
+    /// If no plausible timestamp was found, uses a member whose name clearly means the timestamp, even if its value is implausible.
     fn or_explicit_time(self, document: &Document, time_context: &TimeContext) -> Self {
         let explicit = |(at, (name, value)): (usize, &(Text, JsonText))| {
             let is_explicit =
@@ -128,7 +130,7 @@ fn flatten(fields: &mut Pairs, name: Text, value: JsonText, later: usize) {
 
 /// Adds all members of a document to the fields of a record.
 pub(crate) fn flatten_into(document: Document, fields: &mut Pairs) {
-    // Reserve one more for the level.
+    // Reserve one extra slot for the `detected_level` field.
     fields.reserve_exact(document.0.len() + 1);
     for (later, (name, value)) in (0..document.0.len()).rev().zip(document.0) {
         flatten(fields, name, value, later);
@@ -182,7 +184,7 @@ impl RawRecord {
         };
         if !inner.is_empty() && fits_limits() {
             inner.retain(|field| !record.fields.contains(field));
-            // Insert them first, so that the sender's own fields win name collisions.
+            // Insert the flattened members first, so that the sender's own fields win name collisions.
             record.fields.splice(..0, inner);
         }
         record

@@ -8,7 +8,7 @@ use millpond_base::record::Text;
 
 use super::{RawRecord, is_named, is_valid_label_value};
 
-// In order: Fluent Bit and Fluentd, Vector, Filebeat, OpenTelemetry, Datadog.
+// The field that holds the Kubernetes namespace in each agent's output: Fluent Bit and Fluentd, Vector, Filebeat, OpenTelemetry, Datadog.
 const NAMESPACE: [&str; 5] = [
     "kubernetes_namespace_name",
     "kubernetes_pod_namespace",

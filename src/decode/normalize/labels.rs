@@ -45,7 +45,7 @@ const CONTAINER_RANK: usize = 6;
 /// Label candidates found in a single pass over a record's fields.
 #[derive(Default)]
 struct LabelHints {
-    /// The lowest index in `SERVICE_FIELDS` that is present.
+    /// The index in `SERVICE_FIELDS` of the most preferred service name field that the record has.
     service_rank: Option<usize>,
     has_host: bool,
     may_have_pod_metadata: bool,
@@ -82,7 +82,7 @@ impl LabelHints {
     }
 }
 
-/// Returns true if a value is usable as a name. An array or an unflattened object is not.
+/// Returns true if a field value can serve as a service or host name. A JSON array or object cannot.
 fn is_name(value: &Text) -> bool {
     is_valid_label_value(value) && !matches!(value.as_bytes(), [b'{', .., b'}'] | [b'[', b'"' | b'{', .., b']'])
 }

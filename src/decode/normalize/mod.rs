@@ -45,13 +45,13 @@ pub type Pairs = Vec<(Text, Text)>;
 /// A record as extracted by a decoder or the file reader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RawRecord {
-    /// If the timestamp is invalid, the original is kept in the fields or the text.
+    /// The record's timestamp. If it is invalid, the original text is kept in the fields or the line.
     pub time: ParsedTime,
     /// The log line. It may still exceed the line size limit.
     pub text: Text,
     /// The labels that the protocol defines.
     pub labels: Pairs,
-    /// If two fields have the same name, the later one keeps it.
+    /// The record's metadata fields. If two have the same name, the later one keeps the name.
     pub fields: Pairs,
     /// The members of a document that is stored whole as the line. They are only used to find labels and the level.
     pub embedded_fields: Pairs,
@@ -60,7 +60,7 @@ pub struct RawRecord {
     pub service: Option<Text>,
     /// The log level, if the protocol carries it outside the fields.
     pub(crate) level: Option<Level>,
-    /// A repair that the decoder has already applied.
+    /// How the decoder has already altered the record to make it storable, if at all.
     pub(crate) repair: Option<Repair>,
 }
 
@@ -168,7 +168,7 @@ pub struct Normalizer {
     /// The order of day and month in the source's dates, if it is known.
     pub date_order: Option<DateOrder>,
     source: SourceOptions,
-    /// The label names of `source.labels`.
+    /// The fields listed in `source.labels`, converted to valid label names.
     promoted: Vec<Text>,
 }
 

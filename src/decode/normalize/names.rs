@@ -11,19 +11,20 @@ use millpond_base::record::Text;
 
 use super::Pairs;
 
-/// Bytes reserved for a name's suffix.
+/// Bytes reserved for the suffix, such as `_2`, that makes a colliding field name unique.
 const SUFFIX_BYTES: usize = 8;
 
 fn folded(byte: u8) -> u8 {
     if byte.is_ascii_alphanumeric() { byte } else { b'_' }
 }
 
-/// A fast collision check without false negatives. It runs for every record, so it compares two names only if their hashes match.
+/// Returns true if two field names may be equal as queries see them. It has no false negatives, and compares names only if their hashes
+/// match because it runs for every record.
 fn may_collide(fields: &Pairs) -> bool {
     let mut seen = [0_u64; 4];
     fields.iter().enumerate().any(|(at, (name, _))| {
         let name = name.as_bytes();
-        // These names change length when converted to query names, so the hash does not apply.
+        // Queries may see an empty or non-ASCII name with a different length, so the length-based hash does not apply. Assume a collision.
         let (Some(first), Some(last), true) = (name.first(), name.last(), name.is_ascii()) else { return true };
         let hash = name.len() * 37 + usize::from(folded(*first)) * 11 + usize::from(folded(*last));
         let (word, bit) = (&mut seen[hash / 64 % 4], 1 << (hash % 64));

@@ -20,7 +20,7 @@ pub(super) const UNREADABLE: &str = "unreadable";
 /// The field that holds, as JSON, the remaining fields of a truncated record that has too many.
 const OTHER_FIELDS: Text = Text::from_static("other_fields");
 
-/// The limits for a repaired record, which leave space for the fields above and `detected_level`.
+/// The field limits for a repaired record. They leave space for the fields that repair adds, such as `truncated`, and for `detected_level`.
 const FIELDS_MAX: usize = METADATA_FIELDS_MAX - 4;
 const BYTES_MAX: usize = METADATA_BYTES_MAX - 3 * LABEL_NAME_BYTES_MAX;
 
@@ -70,7 +70,7 @@ pub fn fit(line: &mut Text, fields: &mut Vec<Field>) -> Option<Repair> {
     if fields_fit && line.len() <= LINE_BYTES_MAX {
         return None;
     }
-    // Decoders stop collecting members just past this limit, so some may be missing.
+    // Decoders stop collecting JSON members just past `DOCUMENT_MEMBERS_MAX`, so a record with that many may have lost some.
     let is_incomplete = fields.len() >= DOCUMENT_MEMBERS_MAX;
     let excess = take_excess(fields);
     if line.len() <= LINE_BYTES_MAX && !is_incomplete {

@@ -1,7 +1,7 @@
 use super::*;
 use crate::json::Document;
 
-/// 2026-12-21T20:00:00Z.
+/// The current time in these tests: 2026-12-21T20:00:00Z.
 const NOW: i64 = 1_797_883_200_000_000_000;
 
 fn normalized_by(source: SourceOptions, json: &str) -> RawRecord {

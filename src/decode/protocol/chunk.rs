@@ -1,8 +1,8 @@
 //! Reads a compressed or oversized Fluent message in pieces of bounded size.
 //!
-//! The chunk ID and compression option follow the entries, so nothing can be stored until the whole message has arrived. An [`MessageScanner`]
-//! finds the message's end and its parts while the caller buffers the bytes. A [`FluentChunk`] then reads the entries back. The pieces depend
-//! only on the message, so a resent chunk yields the same pieces.
+//! The chunk ID and compression option follow the entries, so nothing can be stored until the whole message has arrived. A
+//! [`MessageScanner`] finds the message's end and its parts while the caller buffers the bytes. A [`FluentChunk`] then reads the entries
+//! back. The pieces depend only on the message, so a resent chunk yields the same pieces.
 
 use std::io::{self, Read};
 use std::ops::Range;
@@ -17,7 +17,7 @@ use super::forward::{ForwardMode, ForwardOptions};
 use super::msgpack::{MsgpackCursor, MsgpackToken, TOKEN_HEADER_BYTES_MAX, token_header};
 use super::{ContentEncoding, ProtocolError, decompress};
 
-/// Longer strings are truncated to this length. It still exceeds the line limit, so the decoder marks the record as truncated.
+/// Strings in a Fluent message are truncated to this length. It still exceeds the line limit, so the decoder marks the record as truncated.
 const STRING_BYTES_MAX: usize = LINE_BYTES_MAX + 8;
 /// The MessagePack markers for a two-item array and for binary data with a 32-bit length.
 const PAIR: u8 = 0x92;
@@ -29,14 +29,14 @@ fn damaged(what: impl ToString) -> ProtocolError {
     ProtocolError::Corrupt { encoding: "Fluent forward", what: what.to_string() }
 }
 
-/// Incrementally finds the item boundaries of one message.
+/// Finds the boundaries of the tag, entries and options in a Fluent forward message as its bytes arrive.
 #[derive(Clone, Debug, Default)]
 pub struct MessageScanner {
-    /// The end offset of the array header, then of each item.
+    /// The end offset of the message's MessagePack array header, then of each array item.
     ends: Vec<u64>,
     items: u64,
     seen: u64,
-    /// The values remaining in the current item. `bytes_left` is the bytes remaining in the current value.
+    /// The MessagePack values still to be scanned in the current array item. `bytes_left` is the bytes remaining in the current value.
     values_left: u64,
     bytes_left: usize,
 }
@@ -87,7 +87,7 @@ impl MessageScanner {
 /// Opens a reader for a byte range of the message.
 type RangeReader<'a> = &'a dyn Fn(Range<u64>) -> Box<dyn Read + Send>;
 
-/// Reads the entries of a complete message.
+/// Reads the log entries of a large or compressed Fluent forward message, in pieces of bounded size.
 pub struct FluentChunk {
     /// The encoded acknowledgement, if the sender requested one.
     pub ack: Option<Vec<u8>>,
@@ -106,7 +106,7 @@ impl std::fmt::Debug for FluentChunk {
 }
 
 impl FluentChunk {
-    /// Reads the tag and the options.
+    /// Opens a fully received Fluent message, reading its tag and options.
     ///
     /// # Errors
     /// If the message is incomplete, does not contain logs, or uses an unknown compression.
@@ -148,7 +148,7 @@ impl FluentChunk {
     pub fn next_piece(&mut self) -> Result<Option<(Bytes, usize)>, ProtocolError> {
         let mut piece = [&[PAIR][..], &self.tag, &[BIN_32, 0, 0, 0, 0]].concat();
         let (start, mut entries) = (piece.len(), 0);
-        // A truncated entry always fills the piece, so it is the last entry in it.
+        // An entry large enough to be truncated exceeds the piece size, so it always ends its piece.
         while piece.len() < STREAM_BATCH_BYTES && entries < STREAM_BATCH_MESSAGES && !self.fill()?.is_empty() {
             self.copy_entry(&mut piece)?;
             entries += 1;

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::normalize::{Normalizer, RawRecord, Repair, SourceOptions, fit};
 
-/// Collects the records of one body.
+/// Normalizes, repairs and validates the records of one request body, and groups them into streams.
 pub(super) struct RecordCollector<'a> {
     pub(super) options: &'a DecodeOptions,
     pub(super) normalizer: Normalizer,
@@ -39,7 +39,8 @@ impl<'a> RecordCollector<'a> {
         Self {
             options,
             normalizer: Normalizer::new(time_context, source),
-            // Not lenient, because `RecordCollector::validate` replaces timestamps itself, before it fits the fields to the limits.
+            // The validator must not replace bad timestamps, because `RecordCollector::validate` does that itself, before it fits the
+            // fields to the limits.
             validator: RecordValidator::new(bounds, false),
             streams: StreamGrouper::default(),
             keyed: Vec::new(),
@@ -69,7 +70,7 @@ impl<'a> RecordCollector<'a> {
         }))
     }
 
-    /// Like `add`, for a record with its own deduplication key.
+    /// Adds a record that is deduplicated by its own key instead of by the request's idempotency key.
     pub(super) fn add_keyed(
         &mut self,
         raw: Result<RawRecord, RejectionReason>,

@@ -93,7 +93,7 @@ fn damaged(encoding: &'static str, what: impl ToString) -> ProtocolError {
 
 /// Grows the output buffer after reserving the memory.
 fn reserve(decompressed: &mut Vec<u8>, reserve_memory: ReserveMemory<'_>) -> Result<(), ProtocolError> {
-    // Double the size each time, to limit copying.
+    // Double the output buffer each time, to limit copying.
     let more =
         decompressed.len().max(DECOMPRESS_CHUNK_BYTES).min(REQUEST_DECOMPRESSED_BYTES_MAX + 1 - decompressed.len());
     if !reserve_memory(more) {
@@ -125,7 +125,7 @@ pub(super) fn stream(
 ) -> Result<Box<dyn Read + Send>, ProtocolError> {
     let mut from = BufReader::with_capacity(DECOMPRESS_CHUNK_BYTES, from);
     Ok(match encoding {
-        // Only Fluent chunks use this, and that protocol does not support snappy.
+        // Streaming decompression is only used for Fluent messages, and that protocol does not support snappy.
         ContentEncoding::Identity | ContentEncoding::Snappy => Box::new(from),
         ContentEncoding::Gzip => Box::new(MultiGzDecoder::new(from)),
         ContentEncoding::Deflate if from.fill_buf().is_ok_and(is_zlib) => Box::new(ZlibDecoder::new(from)),
@@ -230,12 +230,12 @@ fn snappy_or_plain(body: Bytes, reserve_memory: ReserveMemory<'_>) -> Result<Byt
     }
 }
 
-/// Returns true if an encoder could have produced this block. This keeps plain text from being rejected for the length that its first bytes
-/// appear to declare, or from being decoded because it happens to be a valid block.
+/// Returns true if a snappy encoder could have produced `body`. This keeps plain text from being rejected for the length that its first
+/// bytes appear to declare, or from being decoded because it happens to be a valid snappy block.
 fn may_be_snappy(body: &[u8]) -> bool {
     let Ok(length) = snap::raw::decompress_len(body) else { return false };
     if std::str::from_utf8(body).is_ok() {
-        // Only short blocks are valid UTF-8. They add at most a length byte and a tag to their input.
+        // Only short snappy blocks can be valid UTF-8. They are at most two bytes (a length and a tag) longer than their input.
         return length < 0x80 && body.len() <= length + 2;
     }
     length <= body.len().saturating_mul(SNAPPY_RATIO_MAX)

@@ -53,15 +53,15 @@ impl BulkAction {
 /// The outcome of a bulk item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BulkOutcome {
-    /// Valid. It is stored if the request as a whole succeeds.
+    /// The bulk item is valid. It is stored if the request as a whole succeeds.
     Accepted,
-    /// An earlier item had the same key.
+    /// An earlier bulk item had the same deduplication key.
     Duplicate,
-    /// Rejected.
+    /// The bulk item was rejected for this reason.
     Refused(RejectionReason),
 }
 
-/// One item of a request. Its strings are copied, so it does not keep the body alive.
+/// One item of an Elasticsearch bulk request. Its strings are copied, so it does not keep the body alive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BulkItem {
     pub action: BulkAction,
@@ -70,7 +70,7 @@ pub struct BulkItem {
     /// The ID supplied by the client.
     pub id: Option<Text>,
     pub outcome: BulkOutcome,
-    /// The item's stream, if it was accepted and has no key of its own.
+    /// The labels of the item's stream, if it was accepted and has no deduplication key of its own.
     pub stream: Option<Labels>,
 }
 
@@ -146,7 +146,7 @@ pub(super) fn bulk(body: &Bytes, collector: &mut RecordCollector<'_>) -> Result<
     let (mut items, mut last) = (Vec::<BulkItem>::new(), &[][..]);
     while let Some((number, line)) = lines.next() {
         let wrong = |why: &str| ProtocolError::Json { what: format!("line {number}: {why}") };
-        // Most action lines equal the previous one.
+        // Most bulk action lines equal the previous one, so reuse its parsed form.
         let known = items.last().filter(|_| std::mem::replace(&mut last, line) == line).cloned();
         let item = known.map_or_else(|| BulkItem::read(&body.slice_ref(line), collector), Ok).map_err(wrong)?;
         let source = match item.action {
@@ -163,7 +163,7 @@ pub(super) fn bulk(body: &Bytes, collector: &mut RecordCollector<'_>) -> Result<
     Ok(items)
 }
 
-/// Decodes a single-document request. The preset supplies `action`, `index` and `id`.
+/// Decodes an Elasticsearch request with a single document. The request's default options supply `action`, `index` and `id`.
 pub(super) fn single(body: &Bytes, collector: &mut RecordCollector<'_>) -> Result<Vec<BulkItem>, ProtocolError> {
     let preset = collector.options;
     let action = preset.get("action").as_ref().and_then(BulkAction::of).unwrap_or(BulkAction::Index);

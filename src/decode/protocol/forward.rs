@@ -30,7 +30,7 @@ const INVALID_MESSAGE: RejectionReason = RejectionReason::Unreadable("a message 
 /// The special timestamps, in seconds, with which Fluent Bit marks the start and end of a group of entries.
 const GROUP_MARKS: [u32; 2] = [u32::MAX, u32::MAX - 1];
 
-/// The layout of a message's entries.
+/// How the log entries of a Fluent forward message are laid out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ForwardMode {
     /// One time and one record.
@@ -42,7 +42,7 @@ pub(super) enum ForwardMode {
 }
 
 impl ForwardMode {
-    /// Detects the mode from the bytes that follow the tag.
+    /// Detects a Fluent message's entry layout from the bytes that follow its tag.
     pub(super) fn of(bytes: &[u8]) -> Option<Self> {
         Some(match token_header(bytes, 0)? {
             (MsgpackToken::List(_), header) => Self::Listed { header },
@@ -55,7 +55,7 @@ impl ForwardMode {
     }
 }
 
-/// The options that follow a message's entries.
+/// The options map at the end of a Fluent forward message.
 #[derive(Debug)]
 pub(super) struct ForwardOptions {
     pub(super) ack: Option<Vec<u8>>,
@@ -90,7 +90,7 @@ impl ForwardOptions {
 struct ForwardMessage<'b> {
     tag: Text,
     mode: ForwardMode,
-    /// The bytes between the tag and the options.
+    /// The message's encoded log entries, which lie between its tag and its options.
     entries: &'b [u8],
     options: ForwardOptions,
 }
@@ -152,7 +152,7 @@ impl<'b> ForwardMessage<'b> {
         Ok(())
     }
 
-    /// Returns the value of the `tag` label, given the first record.
+    /// Returns the value for the `tag` label: the Fluent tag without container-specific parts. `first` is the message's first record.
     fn label(&self, first: &RawRecord) -> Text {
         text_in_body(self.tag.buffer(), stable_tag(self.tag.as_str(), first.get("container_id").map(Text::as_str)))
     }
@@ -172,7 +172,7 @@ fn unreadable(bytes: &Bytes, why: RejectionReason) -> RawRecord {
     RawRecord::unreadable(value.map_or_else(|| validate::text(bytes, 0..bytes.len()), |value| value.text), why)
 }
 
-/// Reads a time and a record.
+/// Reads one Fluent entry, which is a timestamp followed by a map of fields.
 fn entry(cursor: &mut MsgpackCursor<'_>, time_context: &TimeContext) -> Option<RawRecord> {
     let (mut record, mut metadata) = (Document::default(), Document::default());
     let has_metadata = cursor.peek() == Some(MsgpackToken::List(2)) && cursor.next().is_some();
@@ -230,7 +230,7 @@ pub(super) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> Resul
         let message = cursor.value().ok_or_else(cut)?;
         match ForwardMessage::read(message) {
             Some(message) => message.take(body, &mut joiner, collector)?,
-            // A heartbeat.
+            // A MessagePack nil is a heartbeat, not a message.
             None if message.peek() == Some(MsgpackToken::Nil) => {}
             None => collector.add(Ok(unreadable(&body.slice(message.at..cursor.at), INVALID_MESSAGE))).map(drop)?,
         }
@@ -250,14 +250,14 @@ fn encode(value: &impl Serialize) -> Vec<u8> {
     rmp_serde::to_vec_named(value).expect("plain data always encodes")
 }
 
-/// How a listener should process a message.
+/// How a listener should process a Fluent forward message.
 #[derive(Debug, PartialEq, Eq)]
 pub enum MessageHandling {
-    /// Batch it with neighbouring messages.
+    /// Store the message in a batch with neighbouring messages.
     Batched,
-    /// Store it separately, then respond with these bytes.
+    /// Store the message separately, then send these bytes as its acknowledgement.
     Acknowledged(Vec<u8>),
-    /// It is compressed or large, so read it as a [`Chunk`](super::Chunk).
+    /// The message is compressed or large, so read it in pieces with a [`FluentChunk`](super::FluentChunk).
     InPieces,
 }
 

@@ -6,18 +6,18 @@ use millpond_base::limits::{LINE_BYTES_MAX, REQUEST_BYTES_MAX};
 
 use super::{BodyKind, ProtocolError, journal, msgpack, syslog};
 
-/// The framing of a stream-based protocol.
+/// How messages are delimited in each protocol that is received over a TCP stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Framing {
-    /// A length prefix, a terminating zero byte, or a line break before the next message.
+    /// A syslog message has a length prefix, or ends at a zero byte or at the line break before the next message.
     Syslog,
-    /// Terminated by a zero byte or a line break.
+    /// A GELF message ends at a zero byte or a line break.
     Gelf,
-    /// Terminated by a line break or a zero byte.
+    /// A JSON object ends at a line break or a zero byte.
     JsonLines,
-    /// Consecutive MessagePack values.
+    /// Each Fluent forward message is one MessagePack value.
     Forward,
-    /// Terminated by an empty line.
+    /// A journald entry ends at an empty line.
     Journal,
 }
 
@@ -34,7 +34,7 @@ impl Framing {
     }
 }
 
-/// Finds the end of each message in turn.
+/// Finds where each message ends in the bytes received from a TCP connection.
 #[derive(Clone, Debug)]
 pub struct Framer {
     framing: Framing,
@@ -68,7 +68,7 @@ impl Framer {
         };
         let length = match (length.unwrap_or(bytes.len()) > REQUEST_BYTES_MAX, self.framing) {
             (false, _) => length,
-            // Treat the rest as another message. Failing here would lose everything that follows.
+            // Split an oversized message and treat the rest as another message. Failing here would lose everything that follows.
             (true, Framing::Syslog | Framing::Gelf | Framing::JsonLines) => Some(REQUEST_BYTES_MAX),
             (true, Framing::Forward | Framing::Journal) => {
                 return Err(ProtocolError::TooLarge { what: "bytes in a message", bound: REQUEST_BYTES_MAX });
@@ -112,7 +112,7 @@ impl Framer {
             let line = bytes[self.field..end].trim_ascii_end();
             let has_ended = match self.field {
                 0 => line.ends_with(b"}") || !line.trim_ascii_start().starts_with(b"{"),
-                // Only the outermost closing brace is unindented.
+                // A multi-line JSON object ends at an unindented closing brace.
                 _ => line == b"}",
             };
             // A new message may start after a truncated one.

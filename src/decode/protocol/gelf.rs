@@ -23,7 +23,7 @@ use super::{BodyKind, ContentEncoding, Framer, Framing, ProtocolError, Rejection
 use crate::json::Document;
 use crate::normalize::RawRecord;
 
-/// The memory charged per chunk in addition to its data.
+/// The bytes of memory counted for each buffered GELF chunk, in addition to its data.
 const CHUNK_OVERHEAD: usize = 512;
 
 fn raw_record(mut message: Document, collector: &RecordCollector<'_>) -> Result<RawRecord, RejectionReason> {

@@ -8,7 +8,7 @@ use std::fmt;
 /// A syntax error in a label string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LabelTextError {
-    /// The zero-based byte offset.
+    /// The zero-based byte offset of the syntax error in the label string.
     pub at: usize,
     /// A description of the expected token.
     pub expected: &'static str,

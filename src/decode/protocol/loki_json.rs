@@ -69,7 +69,7 @@ impl PushDecoder<'_> {
         })
     }
 
-    /// Returns a seed that reads any value as text, at this nesting depth.
+    /// Returns a serde `DeserializeSeed` that reads any JSON value as text, at this nesting depth.
     fn text(&self, depth: usize) -> JsonTextSeed<'_> {
         JsonTextSeed { body: self.body, depth }
     }
@@ -88,7 +88,7 @@ macro_rules! seed {
     };
 }
 
-/// Wraps a seed to yield `None` for `null`.
+/// Wraps a serde `DeserializeSeed` to yield `None` for JSON `null`.
 struct Nullable<S>(S);
 
 impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Nullable<S> {
@@ -115,7 +115,7 @@ impl<'de, S: DeserializeSeed<'de>> Visitor<'de> for Nullable<S> {
     }
 }
 
-/// Visits the top-level object.
+/// A serde visitor for the top-level object of a Loki JSON push.
 struct PushVisitor<'r, 'a>(&'r mut PushDecoder<'a>);
 
 seed!(PushVisitor, (), deserialize_map);
@@ -224,7 +224,7 @@ struct PendingRecords {
     accepted: Vec<Record>,
 }
 
-/// Visits the `values` or `entries` array.
+/// A serde visitor for a Loki stream's `values` or `entries` array.
 struct EntriesVisitor<'r, 'a, 's> {
     decoder: &'r mut PushDecoder<'a>,
     records: &'s mut PendingRecords,
@@ -266,7 +266,7 @@ impl<'de> Visitor<'de> for EntriesVisitor<'_, '_, '_> {
 
 type ParsedEntry = (SentTimestamp, Text, MetadataBuilder);
 
-/// Visits `["<ns>", "line"]`, with an optional metadata object as the third item.
+/// A serde visitor for a Loki entry `["<ns>", "line"]`, with an optional metadata object as the third item.
 struct TupleVisitor<'r, 'a>(&'r mut PushDecoder<'a>);
 
 seed!(TupleVisitor, ParsedEntry, deserialize_seq);
@@ -367,7 +367,7 @@ impl<'de> Visitor<'de> for FieldsVisitor<'_> {
             JsonTextSeed { body: self.body, depth: self.depth },
         );
         while let Some(name) = fields.next_key_seed(name_in)? {
-            // One field over the limit is enough for validation to reject them.
+            // Keep only one field more than the limit, which is enough for validation to reject the set.
             if let Some(value) = fields.next_value_seed(any)?.filter(|_| found.len() <= METADATA_FIELDS_MAX) {
                 found.push((name, value.text));
             }

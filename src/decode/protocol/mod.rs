@@ -160,12 +160,12 @@ fn media_type(content_type: Option<&str>) -> Result<&str, ProtocolError> {
     Err(ProtocolError::UnknownContentType { name: whole.chars().take(64).collect() })
 }
 
-/// The bounds that timestamps are validated against.
+/// The current time and the range of timestamps that ingest accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimestampBounds {
     /// The timestamp for records that have none, in nanoseconds since the Unix epoch.
     pub now: i64,
-    /// The latest time that any correct clock could show. Timestamps may be slightly ahead of it.
+    /// The latest time that any correct node clock could show. Record timestamps may be slightly ahead of it.
     pub latest: i64,
     /// The oldest timestamp within retention. `None` if retention is unlimited.
     pub oldest: Option<i64>,
@@ -196,17 +196,17 @@ pub struct DecodedRequest {
 /// A record that is deduplicated by its own key, across requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyedRecord {
-    /// Its index in `DecodedRequest::items`.
+    /// The index of the record's bulk item in `DecodedRequest::items`.
     pub item: usize,
     pub key: String,
-    /// Its stream, containing only this record.
+    /// The record's stream labels, together with only this record.
     pub stream: StreamRecords,
 }
 
 /// The rejected and repaired records of one body, counted by reason, with details for the first few rejections.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecordRejections {
-    /// The first `REFUSALS_LISTED_MAX` rejections.
+    /// Details of the first rejected records, up to a fixed limit.
     pub listed: Vec<RecordRejection>,
     /// The number of rejected records, by reason.
     pub counts: BTreeMap<RejectionReason, usize>,
@@ -311,7 +311,7 @@ pub enum RejectionReason {
     MissingTimestamp,
     /// The timestamp is unparseable or outside the years 1677 to 2262.
     InvalidTimestamp,
-    /// The timestamp is over 50 years off, but would be plausible in this unit.
+    /// The timestamp is over 50 years off, but would be plausible in the unit named here, such as milliseconds.
     TimestampUnit(&'static str),
     /// The timestamp is too far ahead of the nodes' clocks.
     TimestampTooNew,
@@ -406,7 +406,7 @@ pub enum ProtocolError {
     #[error("the body is not valid {encoding}: {what}")]
     Corrupt {
         encoding: &'static str,
-        /// The decoder's error message.
+        /// The decompressor's error message.
         what: String,
     },
     /// The protobuf message is malformed.
@@ -425,14 +425,14 @@ pub enum ProtocolError {
     /// The body exceeds a size limit.
     #[error("the request is too large: more than {bound} {what}")]
     TooLarge {
-        /// The unit of the limit, such as "records".
+        /// What the size limit counts, such as "records".
         what: &'static str,
         bound: usize,
     },
     /// The tenant exceeded its rate limit.
     #[error("tenant rate limit exceeded: resend the whole request in {seconds} s")]
     RateLimited {
-        /// The time until the request would be allowed.
+        /// The seconds until the tenant's rate limit would allow the request.
         seconds: u64,
     },
     /// The node lacks the memory to decompress the body.
@@ -458,15 +458,15 @@ pub enum ProtocolError {
 /// The HTTP status for a [`ProtocolError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorStatus {
-    /// 400.
+    /// 400 Bad Request.
     Malformed,
-    /// 413.
+    /// 413 Content Too Large.
     TooLarge,
-    /// 415.
+    /// 415 Unsupported Media Type.
     UnsupportedType,
-    /// 429.
+    /// 429 Too Many Requests.
     RateLimited,
-    /// 503.
+    /// 503 Service Unavailable.
     OutOfMemory,
 }
 

@@ -26,7 +26,7 @@ pub(super) enum MsgpackToken {
 }
 
 impl MsgpackToken {
-    /// Returns the number of child values that follow.
+    /// Returns the number of nested values that follow this token: an array's items, or a map's keys and values.
     pub(super) fn child_count(&self) -> u64 {
         match self {
             Self::List(items) => *items,
@@ -44,7 +44,8 @@ fn token(bytes: &[u8], at: usize) -> Option<(MsgpackToken, usize)> {
     token_header(bytes, at).filter(|(_, next)| *next <= bytes.len())
 }
 
-/// Like `token`, but the data of a string or extension may extend past the input.
+/// Parses the MessagePack token at `at` and returns it with the offset of the next one. The data of a string or extension may extend past
+/// the input.
 #[inline]
 pub(super) fn token_header(bytes: &[u8], at: usize) -> Option<(MsgpackToken, usize)> {
     let first = at + 1;
@@ -76,7 +77,7 @@ pub(super) fn token_header(bytes: &[u8], at: usize) -> Option<(MsgpackToken, usi
         Marker::I16 => signed(2),
         Marker::I32 => signed(4),
         Marker::I64 => signed(8),
-        // Convert through decimal text, so that 0.1 stays 0.1.
+        // Widen the `f32` through its decimal text, so that 0.1 does not become 0.10000000149.
         Marker::F32 => {
             sized(4, &|bits| MsgpackToken::Float(f32::from_bits(bits as u32).to_string().parse().unwrap_or(f64::NAN)))
         }
@@ -111,7 +112,7 @@ pub(super) fn skip(bytes: &[u8], at: &mut usize, open: &mut u64) -> Option<()> {
     Some(())
 }
 
-/// A position in a body. Its methods return `None` on unexpected input.
+/// A read position in a MessagePack body. Its methods return `None` on unexpected input.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MsgpackCursor<'b> {
     pub(super) body: &'b Bytes,

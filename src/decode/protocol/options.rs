@@ -13,7 +13,7 @@ pub struct TimeSettings {
     pub arrival_time: bool,
 }
 
-/// Per-request decoding options. A Loki push uses only `lenient`, and the native format only the time zone.
+/// Per-request decoding options. A Loki push uses only `lenient`, and Millpond's own record format only the time zone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DecodeOptions {
     /// Default values for records, by their protocol-specific names: `index`, `host`, `sourcetype`.

@@ -48,7 +48,7 @@ pub(super) fn decode(
             }
         }
     }
-    // The first release rejected such objects and stored the remaining records of a partial request.
+    // Detect objects with `NaN` or `Infinity`. The first release rejected them, so it decoded such a body to different records.
     let has_non_finite =
         || ["NaN", "Infinity"].iter().any(|word| memchr::memmem::find(body, word.as_bytes()).is_some());
     if reader.has_recovered() || has_non_finite() {
@@ -85,7 +85,7 @@ fn take(
         Ok(stream) => stream,
         Err(reason) => return validator.unreadable(RecordRejection { at, column: None, reason }),
     };
-    // The level does not count toward the field limits.
+    // The derived `detected_level` field does not count toward the field limits.
     let level = raw.level_field();
     let mut record = validator.record(at, SentTimestamp::of(raw.time), raw.text, MetadataBuilder::of(raw.fields))?;
     record.iter_mut().for_each(|record| record.metadata.extend(level.clone()));

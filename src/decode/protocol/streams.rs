@@ -15,7 +15,7 @@ pub(super) struct StreamGrouper {
     pub(super) list: Vec<StreamRecords>,
     /// Maps the labels as sent, with each string terminated by 0xff, to a stream index.
     known: BTreeMap<Box<[u8]>, usize>,
-    /// The lookup keys of the latest record and the one before it.
+    /// The serialized labels of the latest record, kept with those of the record before it to skip the lookup if they are equal.
     sent: Vec<u8>,
     sent_before: Vec<u8>,
     /// The stream of the latest record.

@@ -10,7 +10,7 @@ use prost::Message;
 use super::*;
 use crate::normalize::SERVICE_NAME;
 
-/// The push messages, encoded by an independent protobuf implementation.
+/// Loki's push messages, encoded by an independent protobuf implementation.
 mod push {
     #[derive(Clone, PartialEq, prost::Message)]
     pub(super) struct Request {
@@ -457,7 +457,7 @@ fn json_with_the_wrong_structure_is_rejected_with_a_reason() {
         (value("[]"), "invalid length 0"),
         (value("[\"1\",\"x\",{},{}]"), "invalid length 4"),
         (value("[\"1\",\"x\",5]"), "an object of names and values"),
-        // Accepting these would silently store nothing.
+        // A push with misnamed fields must be rejected, because accepting it would silently store nothing.
         ("{\"streams\":[{\"stream\":{\"a\":1},\"value\":[]}]}".to_string(), "missing field `values`"),
         ("{\"stream\":{\"a\":1}}".to_string(), "missing field `streams`"),
         ("{\"streams\":{}}".to_string(), "an array of streams"),

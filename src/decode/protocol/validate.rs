@@ -18,7 +18,8 @@ use super::{
 };
 use crate::normalize::{self, ORIGINAL_TIMESTAMP, Repair, SERVICE_NAME, level_of_fields, service_of_labels};
 
-/// Flags that distinguish the events hashed into `DecodedRequest::decisions_hash` from the plain number of a record with a rejected timestamp.
+/// `DecodedRequest::decisions_hash` covers the number of each record whose timestamp was rejected. These flag bits distinguish its other
+/// inputs, such as a replaced timestamp.
 const REPLACED: u64 = 1 << 62;
 const VERSION: u64 = 1 << 63;
 
@@ -37,7 +38,7 @@ pub(super) enum SentTimestamp {
         /// Whether a timestamp was present but unparseable.
         is_unparseable: bool,
     },
-    /// The timestamp is missing or invalid, so the record is rejected.
+    /// The timestamp is missing or invalid, so the record is rejected for this reason.
     Bad(RejectionReason),
 }
 
@@ -86,7 +87,7 @@ impl MetadataBuilder {
         } else {
             return true;
         };
-        // Keep the first reason.
+        // Report only the first limit that was exceeded.
         self.violation.get_or_insert(reason);
         false
     }
@@ -150,7 +151,7 @@ impl<'a> RecordValidator<'a> {
         Ok(self.validate_record(at, stamp, line, metadata)?.ok())
     }
 
-    /// Like `record`, but returns the rejection reason and never replaces a timestamp.
+    /// Validates one record and returns the reason if it is rejected. Never replaces an unusable timestamp.
     pub(super) fn validate_record(
         &mut self,
         at: BodyPosition,

@@ -23,11 +23,11 @@ pub(super) struct ProtobufFields<'a> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum WireValue {
-    /// Wire type 0.
+    /// A varint (protobuf wire type 0).
     Varint(u64),
-    /// Wire type 2, as a range of the body.
+    /// A length-delimited value (protobuf wire type 2), as a range of the body.
     Bytes(Range<usize>),
-    /// Wire types 1 and 5, as raw bits.
+    /// A 64-bit or 32-bit value (protobuf wire types 1 and 5), as raw bits.
     Fixed(u64),
 }
 
@@ -40,7 +40,7 @@ impl<'a> ProtobufFields<'a> {
 
     #[inline(always)]
     fn varint(&mut self) -> Result<u64, ProtocolError> {
-        // Most keys and lengths are one byte.
+        // Most protobuf field keys and lengths are single-byte varints.
         if self.at < self.end && self.body[self.at] < 0x80 {
             self.at += 1;
             return Ok(u64::from(self.body[self.at - 1]));
@@ -106,7 +106,7 @@ impl<'a> ProtobufFields<'a> {
 impl Iterator for ProtobufFields<'_> {
     type Item = Result<(u32, WireValue), ProtocolError>;
 
-    /// Iteration ends after an error.
+    /// Returns the next field's number and value. Iteration ends after an error.
     #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         if self.at >= self.end {

@@ -24,7 +24,7 @@ pub(super) struct TableColumns {
     /// False for W3C logs, which do not quote values and write `-` for an empty one.
     pub(super) is_quoted: bool,
     is_utc: bool,
-    /// `None` until detected from a row.
+    /// Where rows have their timestamp. `None` until detected from a row.
     time: Option<TimeColumn>,
 }
 
@@ -44,7 +44,7 @@ fn is_time_name(name: &Text) -> bool {
 }
 
 impl TableColumns {
-    /// Parses a line as a header, if it looks like one.
+    /// Parses a line as the header of a CSV-like table, if it looks like one.
     pub(super) fn of_header(line: &Text, is_expected: bool) -> Option<Self> {
         let splits = SEPARATORS.into_iter().map(|separator| (split(line, separator, true), separator));
         let (cells, separator) =
@@ -78,7 +78,7 @@ impl TableColumns {
         known().any(is_time_name) || known().count() >= 2
     }
 
-    /// Allows one extra cell, because Windows Event Viewer adds an unnamed message column.
+    /// Returns the most cells that a row may have: one more than the header, because Windows Event Viewer adds an unnamed message column.
     pub(super) fn cells_max(&self) -> usize {
         self.names.len() + 1
     }

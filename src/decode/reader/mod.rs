@@ -66,7 +66,7 @@ pub enum InputFormat {
 /// A record and its position in the input.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReadRecord {
-    /// The number of its first line, starting at 1.
+    /// The input line on which the record starts, counting from 1.
     pub line: usize,
     pub record: RawRecord,
 }
@@ -74,9 +74,9 @@ pub struct ReadRecord {
 /// Input that could not be read as a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadError {
-    /// The number of its first line, starting at 1.
+    /// The input line on which the unreadable text starts, counting from 1.
     pub line: usize,
-    /// The byte position in that line, starting at 1, if known.
+    /// The byte position of the error within its line, counting from 1, if known.
     pub column: Option<usize>,
     pub why: ReadErrorKind,
 }
@@ -106,13 +106,13 @@ impl fmt::Display for ReadError {
 /// Options that apply to files but not to request bodies.
 #[derive(Clone, Debug, Default)]
 pub struct FileOptions {
-    /// Which lines are joined.
+    /// The rule for joining consecutive lines into one record.
     pub multiline: Multiline,
-    /// Whether the file is known to be a table. Otherwise it is detected from its header.
+    /// Whether the file is known to be a table, such as CSV. Otherwise a table is detected from its header.
     pub is_table: bool,
 }
 
-/// Reads one file or body.
+/// Incrementally parses one log file or request body into records.
 #[derive(Debug)]
 pub struct LogReader {
     format: InputFormat,
@@ -144,7 +144,7 @@ impl LogReader {
     }
 
     /// Creates a reader for `/api/v1/records`, which keeps the sender's timestamps and labels. See
-    /// [`crate::normalize::::is_explicit`].
+    /// [`crate::normalize::SourceOptions::is_explicit`].
     pub fn explicit(format: InputFormat, time_context: TimeContext) -> Self {
         Self { is_explicit: true, ..Self::new(format, time_context) }
     }
@@ -168,7 +168,7 @@ impl LogReader {
         self.table = earlier.table.map(|table| table.resumed(is_truncated));
     }
 
-    /// Scans a whole input only to collect evidence about its day/month order.
+    /// Scans a whole input to find out whether its dates put the day or the month first. No records are returned.
     pub fn scan_date_order(mut self, mut evidence: DateEvidence, pieces: impl Iterator<Item = Bytes>) -> DateEvidence {
         for piece in pieces.map(Some).chain([None]) {
             match piece {
@@ -196,7 +196,7 @@ impl LogReader {
         self.last = ParsedTime::Absent;
     }
 
-    /// Signals that the writer is idle, which releases the lines held for a continuation.
+    /// Signals that the file's writer is idle, which releases the lines held back in case a multi-line record continues.
     pub fn pause(&mut self) {
         self.flush(false);
         self.caught_up();
@@ -207,19 +207,20 @@ impl LogReader {
         self.time_context.now = now;
     }
 
-    /// Returns true if there is incomplete input: an unterminated line, a partial container line, or an open wrapper.
+    /// Returns true if there is incomplete input: an unterminated line, part of a split container log line, or an unclosed JSON object that
+    /// wraps a list of records.
     pub fn has_partial_input(&self) -> bool {
         self.splitter.has_partial_input() || self.splitter.is_in_wrapper() || !self.parts.is_empty()
     }
 
-    /// Returns the number of complete lines held back for a continuation.
+    /// Returns the number of complete lines held back in case a multi-line record continues.
     pub fn lines_held(&self) -> usize {
         let first =
             self.joiner.first_line().into_iter().chain(self.table.as_ref().and_then(TableReader::first_line)).min();
         first.map_or(0, |first| self.splitter.line().saturating_sub(first))
     }
 
-    /// Returns true if a truncated object was reread as lines.
+    /// Returns true if a truncated JSON object was found and its lines were reread individually.
     pub fn has_recovered(&self) -> bool {
         self.splitter.has_recovered()
     }
@@ -337,7 +338,7 @@ impl LogReader {
         self.joiner.push(multiline::TextLine { entry, is_timed, output: Some(output) }, &mut self.ready);
     }
 
-    /// Emits an item that is never joined, after flushing the lines before it.
+    /// Emits a record or error that cannot be part of a multi-line record, after flushing the lines held before it.
     fn emit(&mut self, found: Result<ReadRecord, ReadError>) {
         self.joiner.flush(&mut self.ready);
         self.ready.push_back(found);

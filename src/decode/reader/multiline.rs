@@ -14,14 +14,14 @@ use super::ReadRecord;
 use super::trace::{self, TraceLineKind};
 use crate::normalize::{Level, level_of_line};
 
-/// The maximum number of lines between the start of a trace and its first frame.
+/// The most lines that may lie between the start of a stack trace, such as an exception message, and its first frame.
 const CANDIDATES_MAX: usize = 64;
 /// The maximum number of lines from a container's other output stream that may interrupt a trace.
 const DEFERRED_MAX: usize = 64;
 /// The maximum number of blank lines restored between two lines of a record.
 const BLANK_LINES_MAX: usize = 8;
 
-/// Which lines are joined.
+/// The rule for joining consecutive lines of a file into one record.
 #[derive(Clone, Debug, Default)]
 pub enum Multiline {
     /// No lines are joined.
@@ -29,7 +29,7 @@ pub enum Multiline {
     /// Stack traces are joined.
     #[default]
     Traces,
-    /// A line that matches starts a record, and every other line continues one.
+    /// A line that matches this pattern starts a record, and every other line continues one.
     Start(Regex),
 }
 
@@ -47,7 +47,7 @@ impl FromStr for Multiline {
 #[derive(Debug)]
 pub(super) struct TextLine {
     pub(super) entry: ReadRecord,
-    /// Whether its text has a timestamp.
+    /// Whether the line contains a timestamp.
     pub(super) is_timed: bool,
     /// The container's output stream (stdout or stderr), if a container wrote the line.
     pub(super) output: Option<Text>,
@@ -59,7 +59,7 @@ impl TextLine {
     }
 }
 
-/// The kind of text at the end of the open record.
+/// Which part of a stack trace, if any, the multi-line record being assembled currently ends in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum TraceState {
     /// Not a stack trace so far.
@@ -82,14 +82,15 @@ enum TraceState {
 #[derive(Debug)]
 pub(super) struct MultilineJoiner {
     mode: Multiline,
-    /// The first line of the open record.
+    /// The first line of the multi-line record being assembled.
     first: Option<TextLine>,
     /// The record's text, once it has several lines. `last_line` is the number of its last line.
     joined: String,
     last_line: usize,
     state: TraceState,
     candidates: Vec<TextLine>,
-    /// Whether the candidates are a multi-line message, which any line without a level marker continues.
+    /// Whether the lines held back as a possible start of a stack trace are a multi-line message, which any line without a log level
+    /// continues.
     is_in_message: bool,
     /// Lines from the container's other output stream, deferred until the trace ends.
     deferred: Vec<TextLine>,
@@ -108,7 +109,7 @@ impl MultilineJoiner {
         self.first.as_ref().or(self.candidates.first()).map(|line| line.entry.line)
     }
 
-    /// Returns true if, by the start pattern, this line continues the open record even though it may look like JSON.
+    /// Returns true if the configured record start pattern makes this line continue the current record, even though it may look like JSON.
     pub(super) fn is_continued_by(&self, line: &[u8]) -> bool {
         let is_open = self.first.as_ref().is_some_and(|first| first.output.is_none());
         is_open && matches!(&self.mode, Multiline::Start(start) if !start.is_match(line))
@@ -130,7 +131,7 @@ impl MultilineJoiner {
         }
     }
 
-    /// Emits the open record and all other held lines.
+    /// Emits the record being assembled and all other lines that are held back.
     pub(super) fn flush(&mut self, out: &mut Out) {
         while self.first.is_some() || !self.candidates.is_empty() {
             self.end_record(out);
@@ -217,7 +218,7 @@ impl MultilineJoiner {
         self.first.as_ref().is_some_and(|first| trace::introduces_trace(first.bytes(), first.is_timed))
     }
 
-    /// Holds a line back if a frame could still make it part of a trace.
+    /// Holds a line back if a later stack frame could still make it part of a stack trace.
     fn push_candidate(&mut self, line: TextLine, shape: TraceLineKind, out: &mut Out) {
         if shape == TraceLineKind::Uncaught {
             self.flush(out);
@@ -264,7 +265,7 @@ impl MultilineJoiner {
         self.confirm(line, state, out);
     }
 
-    /// Adds the candidates and a line to the open record.
+    /// Appends `line` to the record being assembled, after the lines that were held back as a possible start of its stack trace.
     fn confirm(&mut self, line: TextLine, state: TraceState, out: &mut Out) {
         for line in std::mem::take(&mut self.candidates).into_iter().chain([line]) {
             self.append(line, state, out);
@@ -299,7 +300,7 @@ impl MultilineJoiner {
         if level == Level::Unknown && matches!(self.mode, Multiline::Traces) { Level::Error } else { level }
     }
 
-    /// Emits the open record, then each candidate as a separate record.
+    /// Emits the record being assembled. Lines held back as a possible start of a stack trace each become a separate record.
     fn end_record(&mut self, out: &mut Out) {
         if let Some(mut first) = self.first.take() {
             if !self.joined.is_empty() {

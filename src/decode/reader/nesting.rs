@@ -3,21 +3,21 @@
 //! This does not validate JSON. It checks only the rules that truncation breaks: a string cannot contain a line break, and the first byte
 //! of each line must be able to follow the last byte of the previous one.
 
-/// The effect of one byte on the object.
+/// The result of scanning one more byte of a JSON object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ScanStep {
-    /// The object continues.
+    /// The JSON object continues after this byte.
     Inside,
-    /// The byte ends the object.
+    /// This byte closes the JSON object.
     End,
-    /// The byte cannot be part of the object.
+    /// This byte cannot be part of the JSON object, so the object was truncated.
     Broken,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct ObjectScanner {
     depth: usize,
-    /// One bit for each of the innermost 64 levels, set for an object and clear for an array.
+    /// A stack with one bit for each of the innermost 64 JSON nesting levels, set for an object and clear for an array.
     objects: u64,
     in_string: bool,
     is_escaped: bool,

@@ -16,7 +16,7 @@ pub(super) struct LinePart {
     pub(super) is_last: bool,
 }
 
-/// The unfinished line of each output stream.
+/// Buffers the long lines that a container runtime split into parts, one each for stdout and stderr, until their last part arrives.
 #[derive(Debug, Default)]
 pub(super) struct PartialLines(BTreeMap<Text, (ReadRecord, String)>);
 

@@ -22,7 +22,7 @@ pub(super) enum Delimiting {
 }
 
 impl Delimiting {
-    /// Detects the delimiting from the start of the input. Returns `None` if more input is needed.
+    /// Detects from the start of the input whether records are lines or JSON objects. Returns `None` if more input is needed.
     fn of(text: &[u8], format: InputFormat, is_end: bool) -> Option<Self> {
         let text = text.trim_ascii_start();
         let Some(first) = text.first() else { return is_end.then_some(Self::Lines) };
@@ -51,10 +51,10 @@ impl Delimiting {
 /// The bytes of one record.
 #[derive(Debug)]
 pub(super) struct RecordSlice {
-    /// The number of its first line, starting at 1.
+    /// The input line on which the record starts, counting from 1.
     pub(super) line: usize,
     pub(super) bytes: Bytes,
-    /// Whether it was truncated to `READ_BYTES_MAX`.
+    /// Whether the record was too long and was truncated to `READ_BYTES_MAX`.
     pub(super) is_truncated: bool,
     pub(super) form: Delimiting,
 }
@@ -62,9 +62,9 @@ pub(super) struct RecordSlice {
 /// The splitter's position in an object that wraps a list of records.
 #[derive(Debug)]
 enum WrapperState {
-    /// In the list, whose records share these fields.
+    /// Inside the JSON array of records. Each record inherits these fields from the enclosing object.
     List(Pairs),
-    /// After the list.
+    /// After the array of records, in the remaining members of the enclosing object.
     Rest,
 }
 
@@ -89,7 +89,7 @@ pub(super) struct RecordSplitter {
     /// Whether the input is a single JSON array.
     is_list: bool,
     is_end: bool,
-    /// Whether wrappers are recognized.
+    /// Whether a JSON object that wraps an array of records, as in a CloudWatch export, is split into those records.
     pub(super) unwraps: bool,
     wrapper: Option<WrapperState>,
 }
@@ -145,7 +145,7 @@ impl RecordSplitter {
         self.wrapper.is_some()
     }
 
-    /// Returns the fields that the last piece inherits from its wrapper.
+    /// Returns the fields that the last record inherits from the JSON object wrapping its array, if any.
     pub(super) fn shared_fields(&self) -> &[(Text, Text)] {
         if let Some(WrapperState::List(shared)) = &self.wrapper { shared } else { &[] }
     }
@@ -175,7 +175,7 @@ impl RecordSplitter {
             if !matches!(self.wrapper, Some(WrapperState::Rest)) {
                 return Some(piece);
             }
-            // Another wrapper may follow, as in concatenated files.
+            // Another object that wraps an array of records may follow, as in concatenated files.
             (self.wrapper, self.form) = (None, None);
             if piece.form == Delimiting::Lines {
                 return Some(piece);
@@ -240,7 +240,7 @@ impl RecordSplitter {
             match self.fed.get(self.at) {
                 None => return None,
                 Some(b'{') => {}
-                // The members after the list are read as a separate object.
+                // The wrapping object's members after the array of records are read as a separate object.
                 Some(b']') if self.wrapper.is_some() => {
                     (self.wrapper, self.at) = (Some(WrapperState::Rest), self.at + 1);
                     self.nesting.resume_object();

@@ -15,7 +15,7 @@ use super::ReadRecord;
 use super::cells::{Cells, continue_row, split};
 use super::columns::TableColumns;
 
-/// The header must be within this many lines of the start.
+/// A table's header must be within this many lines of the start of the file.
 const HEADER_WITHIN_LINES: usize = 16;
 
 /// A line number and its text.
@@ -32,7 +32,7 @@ pub(super) enum TableOutput {
 pub(super) struct TableReader {
     /// Whether the file is known to be a table, from its name or a flag.
     is_expected: bool,
-    /// How many more lines may be the header.
+    /// How many more lines will be checked for a table header.
     lines_left: usize,
     columns: Option<TableColumns>,
     /// The header line, kept in case it turns out to be ordinary text.
@@ -42,7 +42,7 @@ pub(super) struct TableReader {
     is_local: bool,
     /// The lines of a row with an unclosed quote.
     open: Vec<NumberedLine>,
-    /// The size of those lines and the number of cells completed in them.
+    /// The bytes and completed cells so far of a row that spans lines because of an unclosed quote.
     open_size: (usize, usize),
 }
 
@@ -52,7 +52,7 @@ impl TableReader {
         Self { is_expected, lines_left: HEADER_WITHIN_LINES, columns, header, is_confirmed, is_local, open, open_size }
     }
 
-    /// Returns true if this line must be passed to [`TableReader::push`].
+    /// Returns true if this line may belong to a table, and so must be passed to [`TableReader::push`].
     pub(super) fn wants(&self, line: &[u8]) -> bool {
         self.lines_left > 0 || self.columns.is_some() || line.starts_with(b"#")
     }
@@ -80,7 +80,7 @@ impl TableReader {
     }
 
     pub(super) fn push(&mut self, line: NumberedLine, time_context: &TimeContext, out: &mut Vec<TableOutput>) {
-        // A title does not start with a timestamp, so such a line indicates an ordinary log.
+        // A table's title line does not start with a timestamp, so a line that does indicates an ordinary log.
         let is_log =
             self.columns.is_none() && !self.is_expected && time_context.parse_start(line.1.as_bytes()).is_some();
         self.lines_left = if is_log { 0 } else { self.lines_left.saturating_sub(1) };

@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// 2026-12-21T20:00:00Z.
+/// The reference time in these tests: 2026-12-21T20:00:00Z.
 const AT: i64 = 1_797_883_200_000_000_000;
 
 fn time_context() -> TimeContext {

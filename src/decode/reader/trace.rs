@@ -13,11 +13,11 @@ pub(super) enum TraceLineKind {
     Header,
     /// The first line of an uncaught error, which no log line introduces.
     Uncaught,
-    /// `panic: ..`
+    /// The first line of a Go panic: `panic: ..`
     GoPanic,
-    /// `goroutine 1 [running]:`
+    /// The header of a Go stack: `goroutine 1 [running]:`
     Goroutine,
-    /// `Traceback (most recent call last):`
+    /// The first line of a Python traceback: `Traceback (most recent call last):`
     Traceback,
     /// The sentence between two chained Python tracebacks.
     Chained,

@@ -18,15 +18,15 @@ const LISTS: [&str; 5] = ["Records", "records", "Events", "events", "logEvents"]
 /// Pagination members of an API response, which are dropped.
 const PAGING: [&str; 5] = ["nextToken", "NextToken", "nextForwardToken", "nextBackwardToken", "searchedLogStreams"];
 
-/// The start of a wrapper.
+/// The part of a JSON export, such as CloudWatch's, that precedes the first record in its array of records.
 #[derive(Debug)]
 pub(super) struct WrapperStart {
-    /// The length in bytes, including the `[`.
+    /// The number of bytes before the first record, including the array's `[`.
     pub(super) length: usize,
     pub(super) shared: Pairs,
 }
 
-/// The reason that no wrapper was found.
+/// Why the input was not recognized as a JSON object that wraps an array of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NoWrapper {
     /// More input is needed to decide.
@@ -82,7 +82,8 @@ impl WrapperParser<'_> {
     }
 }
 
-/// Parses the start of a wrapper. An object with its own message or timestamp is a record instead.
+/// Parses a JSON export up to the start of its array of records. Fails for an object with its own message or timestamp, which is itself a
+/// record.
 pub(super) fn wrapper_start(text: &[u8]) -> Result<WrapperStart, NoWrapper> {
     let (mut cursor, mut members_end) = (WrapperParser(text), None);
     cursor.expect(b'{')?;
@@ -111,7 +112,8 @@ fn without_paging(mut members: Document) -> Document {
     members
 }
 
-/// Returns true if the members after the list, given as an object, contain anything that should become a record.
+/// Returns true if the members that follow a JSON export's array of records, given as an object, contain anything besides pagination
+/// tokens.
 pub(super) fn has_data(rest: &Bytes) -> bool {
     Document::read(rest).is_none_or(|members| !without_paging(members).0.is_empty())
 }

@@ -4,21 +4,21 @@ use millpond_base::record::Text;
 
 use super::{Level, of_line};
 
-/// The numeric scale implied by a field's name.
+/// The convention for interpreting a numeric log level, as implied by the name of its field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LevelScale {
-    /// The scale of [`Level::of_number`], or the Windows scale in a Windows event.
+    /// The level numbers of syslog, pino, bunyan and Monolog, or those of Windows in a Windows event.
     Common,
-    /// Python's, where 50 is critical.
+    /// The level numbers of Python's `logging`, where 50 is critical.
     Python,
-    /// OpenTelemetry's, with four numbers for each level.
+    /// OpenTelemetry's severity numbers, with four for each level.
     OpenTelemetry,
     /// A syslog severity, but only if the record comes from syslog or the journal, because jobs and tickets also have priorities.
     Priority,
 }
 
 fn scale(name: &[u8]) -> Option<LevelScale> {
-    // Fast rejection for most names.
+    // Most field names can be ruled out as level fields by their first letter.
     if !matches!(name.first()?.to_ascii_lowercase(), b'l' | b's' | b'p' | b'@') {
         return None;
     }
@@ -44,7 +44,7 @@ fn uncolored(value: &[u8]) -> &[u8] {
 }
 
 fn of_windows_number(number: u16) -> Option<Level> {
-    // Event Viewer shows 0, which most security events have, as Information.
+    // Windows Event Viewer shows level 0, which most security events have, as Information.
     [Level::Info, Level::Critical, Level::Error, Level::Warn, Level::Info, Level::Trace]
         .get(usize::from(number))
         .copied()
@@ -92,7 +92,7 @@ fn search<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone, line: 
     numbered
 }
 
-/// Returns the level given by these names and values.
+/// Returns the log level stated in these fields or labels, if any.
 pub(crate) fn of_fields<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) -> Option<Level> {
     search(fields, b"")
 }

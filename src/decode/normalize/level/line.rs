@@ -10,10 +10,10 @@ use millpond_base::limits::LEVEL_SCAN_BYTES;
 
 use super::Level;
 
-/// How far into a line a marker can override a default priority.
+/// A level word in this many leading bytes of a line can override a syslog priority that is only the sender's default.
 const LEADING_BYTES: usize = 64;
 
-/// How many columns may precede a level that is not in upper case.
+/// In a delimited (CSV-like) line, a level word that is not in upper case counts only if at most this many columns precede it.
 const COLUMNS_BEFORE_MAX: usize = 3;
 
 /// Prefixes of level words and keys. The SIMD searcher supports up to 64 case-sensitive patterns.
@@ -40,11 +40,11 @@ static AUTOMATON: LazyLock<AhoCorasick> = LazyLock::new(|| {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LevelMarker {
     Certain(Level),
-    /// Used only if the line has no certain marker.
+    /// A word that probably gives the line's log level. Used only if the line has no unambiguous one.
     Likely(Level),
 }
 
-/// Returns the level of a line, or `Unknown` if it has no marker.
+/// Detects the log level from a line's text, such as `[ERROR]` or `level=warn`. Returns `Unknown` if it states none.
 pub(crate) fn of_line(line: &[u8]) -> Level {
     match first_marker(&line[..line.len().min(LEVEL_SCAN_BYTES)]) {
         Some(LevelMarker::Certain(level) | LevelMarker::Likely(level)) => level,
@@ -52,7 +52,7 @@ pub(crate) fn of_line(line: &[u8]) -> Level {
     }
 }
 
-/// Returns the level of a certain marker near the start of a line.
+/// Returns the log level if the line states it unambiguously near its start.
 pub(super) fn leading_marker(line: &[u8]) -> Option<Level> {
     // In a JSON line, the level key can be anywhere.
     let bytes = if line.starts_with(b"{") { LEVEL_SCAN_BYTES } else { LEADING_BYTES };
@@ -145,7 +145,7 @@ fn of_key(before: &[u8], key: &[u8], after: &[u8]) -> Option<LevelMarker> {
     let is_number_known = is_quoted && key != b"Level" && !is_inner;
     let number = || Level::of_number(std::str::from_utf8(value).ok()?.parse().ok()?).filter(|_| is_number_known);
     let level = Level::of_word(value).or_else(number)?;
-    // A key inside a message or nested object ranks below the line's own key.
+    // A `level` key inside a quoted message or nested object has lower priority than a top-level one.
     let is_in_message = is_in_quotes(before.strip_suffix(b"\"").filter(|_| is_quoted).unwrap_or(before));
     Some(if is_inner || is_in_message { LevelMarker::Likely(level) } else { LevelMarker::Certain(level) })
 }
@@ -198,7 +198,7 @@ fn of_word(before: &[u8], word: &[u8], after: &[u8]) -> Option<LevelMarker> {
         return Some(LevelMarker::Certain(level));
     }
     if is_enclosed || is_label && is_after_header() || is_upper_case && !follows_prose(before) {
-        // In a JSON or logfmt line this may be part of the message, and the key may still follow.
+        // In a JSON or logfmt line, a quoted level word may be part of the message, and the real `level` key may still follow.
         return Some(if is_quoted() { LevelMarker::Likely(level) } else { LevelMarker::Certain(level) });
     }
     // Accept lines such as `Error reading the file`. The other level words start too many ordinary sentences.

@@ -22,7 +22,7 @@ type Read<T> = Result<T, ProtocolError>;
 /// A value whose parsing is deferred, so that arrays can be processed one item at a time.
 type Deferred<'j> = Option<&'j RawValue>;
 
-/// An array with a length limit, for items that contain no further arrays.
+/// A JSON array that fails to deserialize if it exceeds a length limit. Used for items that contain no further arrays.
 struct BoundedVec<T>(Vec<T>);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for BoundedVec<T> {
@@ -38,7 +38,8 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for BoundedVec<T> {
     }
 }
 
-/// A wrapper is needed because serde borrows a `Cow` only if it is a direct field.
+/// A JSON string that is borrowed from the body if possible. The wrapper is needed because serde borrows a `Cow` only if it is a direct
+/// field.
 #[derive(Deserialize)]
 struct Str<'j>(#[serde(borrow)] Cow<'j, str>);
 
@@ -60,7 +61,7 @@ struct ScopeLogs<'j> {
     log_records: Deferred<'j>,
 }
 
-/// A resource or a scope.
+/// An OpenTelemetry resource or instrumentation scope, which share one JSON structure.
 #[derive(Deserialize)]
 struct ResourceOrScope<'j> {
     #[serde(borrow)]
@@ -131,7 +132,7 @@ fn parse_integer(value: Deferred<'_>, name: &str) -> Read<u64> {
     value.map_or(Ok(0), |value| unquoted(value).parse().map_err(wrong))
 }
 
-/// The request body, which strings are borrowed from.
+/// Decodes OpenTelemetry JSON. It holds the request body, which strings are borrowed from.
 struct OtlpJsonDecoder<'j>(&'j Bytes);
 
 impl<'j> OtlpJsonDecoder<'j> {

@@ -53,7 +53,7 @@ fn scope(name: Option<Text>, version: Option<Text>, attributes: Document) -> Raw
     shared
 }
 
-/// A `LogRecord`. Zero and empty mean absent.
+/// An OpenTelemetry `LogRecord`, decoded from protobuf or JSON. A zero or empty field is absent.
 #[derive(Debug, Default)]
 struct OtlpLogRecord {
     time: u64,
@@ -63,7 +63,7 @@ struct OtlpLogRecord {
     body: Option<JsonText>,
     attributes: Document,
     flags: u64,
-    /// Hex-encoded, like `span`.
+    /// The hex-encoded trace ID.
     trace: Option<Text>,
     span: Option<Text>,
     event: Option<Text>,
@@ -99,7 +99,7 @@ impl OtlpLogRecord {
         raw_record.fields.reserve_exact(scope.fields.len() + resource.fields.len() + self.attributes.0.len() + 3);
         raw_record.fields.extend(resource.fields.iter().chain(&scope.fields).cloned());
         flatten_into(self.attributes, &mut raw_record.fields);
-        // Add these last, so that they win name collisions with attributes.
+        // Add the record's severity, trace and span fields last, so that they win name collisions with its attributes.
         let attributes = raw_record.fields.len();
         let number = |number: u64| (number > 0).then(|| number.to_string().into());
         let id = |id: Option<Text>| id.filter(|id| id.as_bytes().iter().any(|digit| *digit != b'0'));

@@ -33,7 +33,7 @@ type Read<T> = Result<T, ProtocolError>;
 /// The length of a trace ID. A span ID is half as long.
 const ID_BYTES_MAX: usize = 16;
 
-/// A message within the body.
+/// A protobuf message, as a byte range of the request body.
 #[derive(Clone)]
 struct ProtobufMessage<'b> {
     body: &'b Bytes,

@@ -11,14 +11,14 @@ use millpond_base::time::{ParsedTime, TimeContext};
 
 use super::is_number;
 
-/// How far into a message its code may start.
+/// A Cisco message code such as `%SYS-5-CONFIG_I:` must start within this many bytes of the start of the message.
 const HEADER_BYTES_MAX: usize = 192;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct CiscoHeader<'m> {
     pub(super) sequence: Option<&'m str>,
     pub(super) host: Option<&'m str>,
-    /// The card of an IOS XR router. `process` is the process on that card.
+    /// The hardware card that logged the message on an IOS XR router, such as `RP/0/RSP0/CPU0`. `process` is the process on that card.
     pub(super) node: Option<&'m str>,
     pub(super) process: Option<&'m str>,
     /// The timestamp and its original text.
@@ -39,7 +39,8 @@ fn is_uptime(word: &str) -> bool {
         && word.bytes().all(|byte| byte.is_ascii_digit() || b":ywdh".contains(&byte))
 }
 
-/// Splits a message into its header and its text, which starts with the code. Returns `None` unless it comes directly from a Cisco device.
+/// Splits a syslog message into its Cisco header and its text, which starts with a code such as `%SYS-5-CONFIG_I:`. Returns `None` unless
+/// it comes directly from a Cisco device.
 pub(super) fn split<'m>(message: &'m str, time_context: &TimeContext) -> Option<(CiscoHeader<'m>, &'m str)> {
     let code = memchr::memchr(b'%', &message.as_bytes()[..message.len().min(HEADER_BYTES_MAX)])?;
     is_code(&message[code + 1..]).then_some(())?;

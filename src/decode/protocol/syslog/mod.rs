@@ -119,7 +119,8 @@ fn quoted(text: &str) -> Option<(String, &str)> {
 struct SyslogParser<'m, 'g> {
     whole: &'m Text,
     collector: &'m mut RecordCollector<'g>,
-    /// A clock set one day ahead. Time zones are less than a day ahead of UTC, so any local time still parses.
+    /// The context for parsing timestamps, with its clock set one day ahead. Time zones are less than a day ahead of UTC, so any local time
+    /// still parses.
     tomorrow: &'m TimeContext,
     host: Option<&'m str>,
     severity: Option<u8>,
@@ -163,7 +164,7 @@ impl<'m> SyslogParser<'m, '_> {
             (*slot, rest) = word(rest)?;
         }
         let [written, host, application, process, id] = words;
-        // Without a date or `-` here, this is just text that starts with "1 ".
+        // An RFC 5424 header has a date or `-` after its version. Without one, this is just text that starts with "1 ".
         let is_date = written.len() > 9 && written.get(..4).is_some_and(is_number);
         match written {
             "-" => {}
