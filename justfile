@@ -1,18 +1,18 @@
-# What a developer types most. `just` alone lists it.
+# Common development commands. Run `just` to list them.
 
 default:
     @just --list
 
-# Formatting, lints and the tests of the pure rooms and the actors
+# Check formatting and lints, and run the unit tests
 check: lint
     cargo nextest run --workspace --lib --bins || cargo test --workspace --lib --bins
 
-# Formatting and lints
+# Check formatting and lints
 lint:
     cargo fmt --all --check
     cargo clippy --workspace --all-targets -- -D warnings
 
-# Every test, with real processes
+# Run the unit, process and simulation tests, except ignored ones
 test:
     cargo test --workspace
 
@@ -22,18 +22,18 @@ web:
     cargo build
     actors/web/tests/run.sh
 
-# Three nodes, one killed under load
+# Start three nodes and kill one under load
 demo *ARGS:
     cargo run --release -- demo {{ARGS}}
 
-# One benchmark, for example: just bench ingest --nodes 3
+# Run one benchmark, for example: just bench ingest --nodes 3
 bench *ARGS:
     cargo run --release -- bench {{ARGS}}
 
-# Licences, advisories and sources of the dependencies (needs cargo-deny)
+# Check the licences, advisories and sources of dependencies (needs cargo-deny)
 deny:
     cargo deny check
 
-# What runs before a change lands
+# Run every check that must pass before a change lands (see CONTRIBUTING.md)
 ci:
     .ci/run
