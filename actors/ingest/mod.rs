@@ -75,9 +75,7 @@ pub enum SubmissionContent {
         preset: DecodeOptions,
     },
     /// Records from a backup (see `millpond::backup::replay`). They were validated when they were first stored.
-    Restored {
-        key: IdempotencyKey,
-    },
+    Restored { key: IdempotencyKey },
 }
 
 /// How retries of a request are detected. By default, an identical body counts as a retry if all of its records have timestamps.

@@ -151,7 +151,10 @@ fn an_invalid_plan_and_invalid_arguments_have_different_exit_codes() {
     fs::write(&path, "{\"seed\":1}").unwrap();
     let output = simulations(&["replay", path.to_str().unwrap()]);
     expect(&output, 1);
-    assert!(text(&output.stderr).contains("plan.json is not a valid simulation plan file: missing field"), "{output:?}");
+    assert!(
+        text(&output.stderr).contains("plan.json is not a valid simulation plan file: missing field"),
+        "{output:?}"
+    );
     for wrong in [&["run"][..], &["sweep", "--seeds", "9..3"], &["shrink"], &["run", "--seed", "1", "--nodes", "0"]] {
         expect(&simulations(wrong), 2);
     }

@@ -337,7 +337,7 @@ mod tests {
         let (node, _) = placement.iter().find(|(_, replica)| **replica == world.leader).unwrap();
         world.begin(None, Some(node.0));
         let done = world.converge();
-        assert!(done.iter().any(|step| step.starts_with("HandOver")), "{done:?}");
+        assert!(done.iter().any(|step| step.starts_with("TransferLeadership")), "{done:?}");
     }
 
     #[test]
@@ -346,7 +346,7 @@ mod tests {
         let from = world.cluster.placement(SHARD).unwrap().replicas.keys().next().unwrap().0;
         world.begin(Some(3 - from), Some(from));
         let done = world.converge();
-        assert!(done.iter().any(|step| step.starts_with("HandOver")), "{done:?}");
+        assert!(done.iter().any(|step| step.starts_with("TransferLeadership")), "{done:?}");
     }
 
     #[test]
@@ -371,7 +371,7 @@ mod tests {
             assert!(world.run_round().unwrap().contains("ConfirmMove"));
             world.kill(dead);
             let done = world.converge();
-            assert!(done[0].starts_with("Rest Some(WidenMove"), "{done:?}");
+            assert!(done[0].starts_with("Idle Some(WidenMove"), "{done:?}");
             assert_eq!(world.members, Members::new([world.replica(0).1], []), "{done:?}");
         }
     }

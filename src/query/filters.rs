@@ -246,7 +246,10 @@ impl Alternative {
             (FilterOp::Contains | FilterOp::NotContains, FilterOperand::Ip(text)) => {
                 Self::LineMatcher(LineMatcher::Ip(IpRange::new(text).map_err(|why| invalid_argument("ip", text, why))?))
             }
-            (FilterOp::Matches | FilterOp::NotMatches | FilterOp::Pattern | FilterOp::NotPattern, FilterOperand::Ip(text)) => {
+            (
+                FilterOp::Matches | FilterOp::NotMatches | FilterOp::Pattern | FilterOp::NotPattern,
+                FilterOperand::Ip(text),
+            ) => {
                 return Err(invalid_argument("ip", text, "ip() line filters support only |= and !="));
             }
         })

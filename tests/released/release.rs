@@ -2,7 +2,7 @@
 //!
 //! Each release has a directory here, named after its commit:
 //!
-//! - `dir.tar.zst`: the data directory and the configuration of a node that was killed.
+//! - `folder.tar.zst`: the data directory and the configuration of a node that was killed.
 //! - `expected.ndjson.zst`: the records of that node.
 //! - `backup.tar.zst`, optional: a backup that the node wrote before it stored its last records.
 //!

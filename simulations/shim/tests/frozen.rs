@@ -42,7 +42,7 @@ fn calls_after_the_freeze_are_counted() {
     let facts = probe(&["frozen", "7"]);
     // Expect one `getrandom` call per thread for hash map keys, and five clock reads: one `Instant::now`, two `elapsed` and two wall clock
     // reads.
-    assert_eq!(facts["calls"], "Calls { random: 2, clock: 5 }");
+    assert_eq!(facts["calls"], "LibcCallCounts { random: 2, clock: 5 }");
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn dlsym_resolves_getrandom_to_the_shim() {
 fn an_unfrozen_process_uses_real_clocks_and_randomness() {
     let facts = probe(&["free"]);
     assert_eq!(facts["effect"], "false");
-    assert_eq!(facts["calls"], "Calls { random: 0, clock: 0 }");
+    assert_eq!(facts["calls"], "LibcCallCounts { random: 0, clock: 0 }");
     assert_ne!(facts["elapsed"], "0");
     assert!(facts["wall"].parse::<u128>().unwrap() > 1_600_000_000_000_000_000);
     assert_ne!(facts["order"], probe(&["free"])["order"], "64 keys in the same order twice");

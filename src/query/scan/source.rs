@@ -101,7 +101,9 @@ impl ChunkSource {
             return QueryError::Storage { shard, what: what.clone() };
         }
         let (range, location) = match self {
-            Self::Head(batch) => (None, format!("the in-memory batch of Raft entry {} at offset {}", batch.index(), batch.base())),
+            Self::Head(batch) => {
+                (None, format!("the in-memory batch of Raft entry {} at offset {}", batch.index(), batch.base()))
+            }
             Self::Sealed(SegmentBlockRef { segment, block }) => {
                 (Some(segment.range(*block)), format!("{} block {block}", segment.path()))
             }
